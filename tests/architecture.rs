@@ -276,7 +276,8 @@ fn crates_depend_only_in_the_stated_direction() {
     }
 }
 
-/// This test searches the source text, because Clippy can disallow single items, but not a whole module such as `std::fs`.
+/// This test searches the source text, because Clippy can disallow single items, but not a whole module such as
+/// `std::fs`.
 #[test]
 fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
     let dependencies = dependencies();
@@ -295,8 +296,8 @@ fn pure_crates_use_no_runtime_network_disk_clock_or_randomness() {
     }
 }
 
-/// Clippy keeps all other randomness out of the simulated code: see `clippy.toml`. It does not report a unit struct that
-/// an expression names by its full path, as in `rand_core::OsRng.next_u64()`.
+/// Clippy keeps all other randomness out of the simulated code: see `clippy.toml`. It does not report a unit struct
+/// that an expression names by its full path, as in `rand_core::OsRng.next_u64()`.
 #[test]
 fn no_crate_uses_the_random_generator_of_the_operating_system() {
     for_each_source(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates"), &mut |path, text| {
@@ -326,8 +327,8 @@ fn a_scan_sees_all_code_outside_of_test_items() {
     assert_eq!(without_test_items("#[cfg(test)]\nmod tests {\n    use a;\n    use b;\n}\nuse c;\n"), "use c;\n");
 }
 
-/// Replication and the tasks call the partitions. If a partition used their code, the modules would depend on each other
-/// in a circle.
+/// Replication and the tasks call the partitions. If a partition used their code, the modules would depend on each
+/// other in a circle.
 #[test]
 fn a_partition_does_not_use_the_code_that_calls_it() {
     let partition = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/replica/src/partition");
@@ -407,8 +408,8 @@ fn the_requests_of_a_broker_have_no_protobuf_in_them() {
     });
 }
 
-/// The text of a log event is its field `message`. A second field of that name would be printed in front of the text, as
-/// if it were a part of it.
+/// The text of a log event is its field `message`. A second field of that name would be printed in front of the text,
+/// as if it were a part of it.
 #[test]
 fn no_log_event_has_a_field_with_the_name_of_its_text() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates");

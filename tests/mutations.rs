@@ -17,8 +17,8 @@ use highwater_types::mutation::Mutation;
 /// The number of runs at a time.
 const JOBS: usize = 2;
 
-/// The search for a seed that catches a bug ends after so many seeds. With a timeout, the result would depend on the load
-/// of the machine.
+/// The search for a seed that catches a bug ends after so many seeds. With a timeout, the result would depend on the
+/// load of the machine.
 const SEEDS_MAX: usize = 300;
 
 /// The conditions under which a bug shows.

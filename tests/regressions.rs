@@ -1,4 +1,5 @@
-//! Checks the files of `sim/regressions`, and how `highwater-sim` records and replays them. `just regressions` runs them.
+//! Checks the files of `sim/regressions`, and how `highwater-sim` records and replays them. `just regressions` runs
+//! them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -7,9 +8,9 @@ use highwater_tests::summary::Summary;
 use tempfile::TempDir;
 
 /// The scenarios and `scaling`, whose schedules have single faults besides actions.
-const SCHEDULED_KINDS: &str = "scaling left-behind rejoin stale shrink cascade stale-epoch-cache deposed absent bit-rot \
-    power-loss-during-fsync controllers-restart double-vote corrupt-segments wiped cancelled returned bucket-outage \
-    deposed-uploader retry-at-tier-end diverged-from-tier snapshot-returns-first corrupt-returns-first";
+const SCHEDULED_KINDS: &str = "scaling left-behind rejoin stale shrink cascade stale-epoch-cache deposed absent \
+    bit-rot power-loss-during-fsync controllers-restart double-vote corrupt-segments wiped cancelled returned \
+    bucket-outage deposed-uploader retry-at-tier-end diverged-from-tier snapshot-returns-first corrupt-returns-first";
 
 /// A regression in the first form of the file, without the fields that have a default. Never add a field to it.
 const MINIMAL: &str = r#"

@@ -48,8 +48,8 @@ pub(crate) fn check_frames(input: &[u8]) -> bool {
     check_frames_in_pieces(bytes, &sizes.map(|size| usize::from(size) + 1))
 }
 
-/// Exactly the complete frames are read, whatever pieces they arrive in, with memory in proportion to the bytes received.
-/// Returns whether the connection ended between two frames.
+/// Exactly the complete frames are read, whatever pieces they arrive in, with memory in proportion to the bytes
+/// received. Returns whether the connection ended between two frames.
 pub fn check_frames_in_pieces(bytes: &[u8], sizes: &[usize]) -> bool {
     let connection = InPieces { bytes, sizes: sizes.iter().cycle() };
     // While a buffer grows, its old and its new memory exist. The constant is for the runtime.
@@ -118,8 +118,8 @@ pub(crate) fn response_samples() -> Vec<Vec<u8>> {
     find_empty_messages(APIS.iter().map(|api| api.last - api.first), check_response)
 }
 
-/// Searches for a well-formed message in the first and the last version of each API. Most have one that repeats a single
-/// byte, because the length of an empty string or array is 0, or 1 in flexible versions.
+/// Searches for a well-formed message in the first and the last version of each API. Most have one that repeats a
+/// single byte, because the length of an empty string or array is 0, or 1 in flexible versions.
 fn find_empty_messages(last_version_indexes: impl Iterator<Item = i16>, check: fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
     let choices = (0_u8..).zip(last_version_indexes).flat_map(|(api, last)| [[api, 0], [api, last as u8]]);
     let find = |choice: [u8; 2]| {

@@ -1,5 +1,5 @@
-//! The command line, as people use it who know Kafka's tools: their flags, keys from fields, Protobuf, and the errors of
-//! a first attempt at a secured cluster.
+//! The command line, as people use it who know Kafka's tools: their flags, keys from fields, Protobuf, and the errors
+//! of a first attempt at a secured cluster.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

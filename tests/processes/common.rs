@@ -17,7 +17,8 @@ pub const PARTITIONS: u32 = 3;
 /// How long an expected state may take, on a slow machine with a debug build.
 pub const SOON: Duration = Duration::from_secs(30);
 
-/// Limits the clusters that run at a time, whatever `--test-threads` says, so that two cores keep up with their timeouts.
+/// Limits the clusters that run at a time, whatever `--test-threads` says, so that two cores keep up with their
+/// timeouts.
 static CLUSTERS: Semaphore = Semaphore::const_new(3);
 
 /// Waits until one more cluster may run, for a test that starts its cluster by itself.

@@ -11,7 +11,8 @@ use crate::common::{BINARY, Fixture, TOPIC};
 struct User(TempDir);
 
 impl User {
-    /// Runs `highwater` with the words of `args`, without a terminal. Returns its exit code and all that it has printed.
+    /// Runs `highwater` with the words of `args`, without a terminal. Returns its exit code and all that it has
+    /// printed.
     fn run(&self, args: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
         let output = Command::new(BINARY)
             .args(args.split_whitespace())

@@ -25,8 +25,8 @@ use crate::common::{Fixture, SOON, TOPIC, broker};
 
 /// A Kafka client that is connected to one broker, and sends exactly the frames that a test asks for.
 ///
-/// `highwater_kafka_client::Connection` can't replace it. That client lacks most administrative APIs, always begins with
-/// ApiVersions, and can't produce with `acks=0`.
+/// `highwater_kafka_client::Connection` can't replace it. That client lacks most administrative APIs, always begins
+/// with ApiVersions, and can't produce with `acks=0`.
 pub(crate) struct Kafka {
     io: BoxedIo,
     correlation_id: i32,

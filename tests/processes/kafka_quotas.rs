@@ -50,8 +50,8 @@ async fn a_client_that_has_used_up_its_quota_is_told_so_and_is_served_no_more_un
     assert!(throttled >= told / 2, "served after {throttled:?} instead of {told:?}");
     assert!(other < throttled, "another connection waited for {other:?}");
 
-    // The response to a small request tells the client's debt. A new connection has paid the old debt before its request
-    // is stored, so it owes for that request alone.
+    // The response to a small request tells the client's debt. A new connection has paid the old debt before its
+    // request is stored, so it owes for that request alone.
     let large = kafka.call(9, &produce(-1, batch(100..150))).await.throttle_time_ms;
     let small = Kafka::connect(&fixture, leader).await.call(9, &produce(-1, batch(150..151))).await.throttle_time_ms;
     assert!(small < large, "the new connection owes {small} ms, after a debt of {large} ms");

@@ -226,8 +226,9 @@ impl SecureCluster {
 
 /// Calls each service that only nodes may call. Each call gets a response, or does harm, if it reaches its service.
 ///
-/// The calls and their connection share one thread. hyper never ends a call that one thread sends while another drops the
-/// closed connection (<https://github.com/hyperium/hyper/issues/4122>), and a timeout would look like a silent server.
+/// The calls and their connection share one thread. hyper never ends a call that one thread sends while another drops
+/// the closed connection (<https://github.com/hyperium/hyper/issues/4122>), and a timeout would look like a silent
+/// server.
 async fn call_services_of_nodes(net: &Arc<dyn Net>, port: u16) -> [(&'static str, Result<(), Status>); 5] {
     let net = Arc::clone(net);
     let calls = async move {

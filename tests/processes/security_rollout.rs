@@ -72,8 +72,8 @@ impl Rollout {
         self.fixture.cluster.active_controller(None, SOON).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Restarts one broker after the other, with the lines `security` in the section of that name. If the lines name the
-    /// listener SECURE, the brokers get that listener.
+    /// Restarts one broker after the other, with the lines `security` in the section of that name. If the lines name
+    /// the listener SECURE, the brokers get that listener.
     async fn restart_brokers(&mut self, cluster_tls: &str, security: &str) {
         for id in self.fixture.cluster.broker_ids() {
             let mut settings = security.to_owned();

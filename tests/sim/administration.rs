@@ -1,7 +1,7 @@
 //! Administration as a kind of fault: changes of topics and ACLs, while the clients of those topics keep running.
 //!
-//! Clients are anonymous, and ACLs allow them everything. The administrator is a super user, and revokes access with ACLs
-//! that deny it.
+//! Clients are anonymous, and ACLs allow them everything. The administrator is a super user, and revokes access with
+//! ACLs that deny it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -30,7 +30,8 @@ Examples:
   highwater-sim --for 5m                         # fresh seeds for five minutes, on all cores
   highwater-sim --mirror --seeds 20              # two clusters, of which one mirrors the other
   highwater-sim --regressions tests/sim/regressions
-  highwater-sim --seed 7 --record tests/sim/regressions/NAME.toml --marks LogPossiblyTruncated --what 'what was wrong'")]
+  highwater-sim --seed 7 --record tests/sim/regressions/NAME.toml --marks LogPossiblyTruncated --what 'what was \
+  wrong'")]
 pub struct Args {
     /// The seed to run, or the first of several. With --for, the default is drawn from the clock.
     #[arg(long)]
@@ -45,10 +46,10 @@ pub struct Args {
     /// restart, membership, members, scaling, moves, log-moves, outage, empty-disk, empty-directories, old-disk,
     /// unmounted, swapped, removed-files, descriptors, controller-disks, restore, configs, bucket, administration,
     /// reconfiguration, moments. The kind lasting can only be named alone. Scenarios run
-    /// one after the other, and all draws only from the last four: left-behind, rejoin, stale, shrink, cascade, stale-epoch-cache,
-    /// deposed, power-loss-during-fsync, controllers-restart, double-vote, absent, bit-rot, corrupt-segments, wiped,
-    /// snapshot-returns-first, corrupt-returns-first, cancelled, returned, bucket-outage, deposed-uploader,
-    /// retry-at-tier-end, diverged-from-tier.
+    /// one after the other, and all draws only from the last four: left-behind, rejoin, stale, shrink, cascade,
+    /// stale-epoch-cache, deposed, power-loss-during-fsync, controllers-restart, double-vote, absent, bit-rot,
+    /// corrupt-segments, wiped, snapshot-returns-first, corrupt-returns-first, cancelled, returned, bucket-outage,
+    /// deposed-uploader, retry-at-tier-end, diverged-from-tier.
     #[arg(long, default_value = "all", value_name = "KINDS", value_parser = FaultsArg::parse)]
     pub faults: FaultsArg,
     /// Like --faults lasting, with this fault: one node keeps it until the progress of all clients has been judged.
@@ -56,18 +57,20 @@ pub struct Args {
     pub lasting: Option<NodeFault>,
     /// What clients do besides writing to and reading a topic, alone and in a group: drawn (the seed decides), all,
     /// none, or a list of transactions, zombies, pipeline, table, trims, grpc, seeks, acks, retention,
-    /// subscribers, permissions, held, keyed, hasty, leavers, and in Kafka's protocol kafka-appends, kafka-transactions,
-    /// kafka-trims, kafka-retention, kafka-table, kafka-classic-group, kafka-consumer-group,
+    /// subscribers, permissions, held, keyed, hasty, leavers, and in Kafka's protocol kafka-appends,
+    /// kafka-transactions, kafka-trims, kafka-retention, kafka-table, kafka-classic-group, kafka-consumer-group,
     /// kafka-classic-pipeline, kafka-consumer-pipeline, kafka-offsets, and in both protocols queue, ordered-queue,
     /// pruned-queue, fast-queue. With tiered in the list, all topics are tiered or backed up. drawn-tiered and
     /// drawn-untiered let the seed decide all but that.
     #[arg(long, default_value = "drawn", value_name = "WORK", value_parser = WorkloadsArg::parse)]
     pub workloads: WorkloadsArg,
-    /// Runs two clusters, of which one mirrors the other, and checks the guarantees of mirrors. Without an ending, the seed
-    /// decides. --faults is all, or none for only the faults of the ending.
+    /// Runs two clusters, of which one mirrors the other, and checks the guarantees of mirrors. Without an ending, the
+    /// seed decides. --faults is all, or none for only the faults of the ending.
     #[arg(
         long, value_name = "ENDING",
-        conflicts_with_all = ["size", "minutes", "workloads", "only", "plan", "history", "regressions", "replay", "record"]
+        conflicts_with_all = [
+            "size", "minutes", "workloads", "only", "plan", "history", "regressions", "replay", "record"
+        ]
     )]
     pub mirror: Option<Option<Ending>>,
     /// Injects only these faults of the seed, by the numbers that its event log gives them. Without numbers, none.
@@ -94,8 +97,8 @@ pub struct Args {
     /// For one seed, lists those that it has reached.
     #[arg(long)]
     pub reach: bool,
-    /// Prints one line of JSON for each seed, and nothing else: the seed, its arguments, its size, its failure or null, its
-    /// violations, and the marks that it has reached. Does not look for the fewest faults.
+    /// Prints one line of JSON for each seed, and nothing else: the seed, its arguments, its size, its failure or null,
+    /// its violations, and the marks that it has reached. Does not look for the fewest faults.
     #[arg(long, conflicts_with_all = ["plan", "reach"])]
     pub json: bool,
     /// Writes what clients did and saw to this file, as one JSON object a line.
@@ -123,8 +126,8 @@ pub struct Args {
     /// Runs only this attempt of the regression.
     #[arg(long, value_name = "NUMBER", requires = "replay", value_parser = clap::value_parser!(u32).range(1..))]
     pub attempt: Option<u32>,
-    /// Writes the seed, or the regression of --replay, to this file as a regression, with the fewest faults and workloads
-    /// that reach its marks.
+    /// Writes the seed, or the regression of --replay, to this file as a regression, with the fewest faults and
+    /// workloads that reach its marks.
     #[arg(
         long, value_name = "FILE",
         conflicts_with_all = ["seeds", "for_time", "regressions", "attempt", "json", "history", "reach", "log"]

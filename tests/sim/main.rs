@@ -1,8 +1,8 @@
 //! `highwater-sim`: runs the real controllers, brokers and clients in one process, under faults that follow from a
 //! seed. Network, disks, clocks and entropy are simulated.
 //!
-//! The oracle checks the guarantees of `docs/concepts/guarantees.md` at the end of each run. The same seed always gives the
-//! same history, so a failure can be repeated.
+//! The oracle checks the guarantees of `docs/concepts/guarantees.md` at the end of each run. The same seed always gives
+//! the same history, so a failure can be repeated.
 
 mod administration;
 mod args;

@@ -1,9 +1,9 @@
 //! The network of a simulated cluster: turmoil's, behind the same trait as the real network. Beyond what turmoil does
 //! to messages, a test can reset connections, as a router or a peer's kernel does.
 //!
-//! A node shows a certificate to other nodes, as with TLS, so the nodes check in each run that nobody speaks for another
-//! one. The hosts of brokers are called `broker-1` and so on, and those of controllers `controller-1`. Other programs
-//! show a certificate if [`SimNet::with_certificate`] gives them one.
+//! A node shows a certificate to other nodes, as with TLS, so the nodes check in each run that nobody speaks for
+//! another one. The hosts of brokers are called `broker-1` and so on, and those of controllers `controller-1`. Other
+//! programs show a certificate if [`SimNet::with_certificate`] gives them one.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};

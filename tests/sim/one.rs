@@ -1,5 +1,5 @@
-//! Runs one seed or one attempt of a regression in this process, and prints its event log. After a failure, looks for the
-//! fewest faults that make the run fail.
+//! Runs one seed or one attempt of a regression in this process, and prints its event log. After a failure, looks for
+//! the fewest faults that make the run fail.
 
 use std::any::Any;
 use std::io;
@@ -96,7 +96,8 @@ fn print_how_to_record(arguments: &str, is_shrunk: bool) {
     let keep = if is_shrunk { " --no-shrink" } else { "" };
     println!("after the repair, mark its branch (crates/types/src/reach.rs), and record this run as a regression:");
     println!(
-        "  highwater-sim {arguments}{keep} --record tests/sim/regressions/NAME.toml --marks MARK --what 'what was wrong'"
+        "  highwater-sim {arguments}{keep} --record tests/sim/regressions/NAME.toml --marks MARK --what 'what was \
+         wrong'"
     );
 }
 

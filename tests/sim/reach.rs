@@ -59,8 +59,8 @@ impl Reach {
         rest.concat()
     }
 
-    /// Prints how many marks were reached. With `lists`, first prints those that many seeds have reached, those that few
-    /// have, and those that none has.
+    /// Prints how many marks were reached. With `lists`, first prints those that many seeds have reached, those that
+    /// few have, and those that none has.
     pub fn print(&self, lists: bool) {
         if lists {
             let few = (self.seeds / RARE_ONE_IN).max(1);

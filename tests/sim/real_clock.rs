@@ -1,7 +1,7 @@
 //! Hides the machine's clocks from the thread of a simulation.
 //!
-//! Dependencies such as the HTTP/2 stack read `std::time` directly, and not tokio's simulated clock. So the speed of the
-//! machine could change the history of a seed. This program therefore replaces `clock_gettime` of the C library, by
+//! Dependencies such as the HTTP/2 stack read `std::time` directly, and not tokio's simulated clock. So the speed of
+//! the machine could change the history of a seed. This program therefore replaces `clock_gettime` of the C library, by
 //! which the standard library reads all clocks on Linux.
 
 use std::cell::Cell;

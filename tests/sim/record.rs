@@ -13,8 +13,8 @@ use crate::regression::Regression;
 use crate::verdict::Verdict;
 use crate::workloads::mix::Mix;
 
-/// A smaller regression must reach the marks in all of these attempts. With only one, the search would end at a schedule
-/// that reaches them by luck, and misses them after the next change of the product.
+/// A smaller regression must reach the marks in all of these attempts. With only one, the search would end at a
+/// schedule that reaches them by luck, and misses them after the next change of the product.
 const CONFIRMING_ATTEMPTS: [u32; 2] = [1, 2];
 
 /// Fails if no run reaches the marks, or if any run breaks a guarantee. A smaller run that breaks one has found another

@@ -63,7 +63,8 @@ struct TimedFault {
 }
 
 impl Regression {
-    /// Returns the regression of `--replay`. Otherwise returns what `seed` draws, without a description and without marks.
+    /// Returns the regression of `--replay`. Otherwise returns what `seed` draws, without a description and without
+    /// marks.
     pub fn from_args(args: &Args, seed: u64) -> io::Result<Self> {
         if let Some(file) = &args.replay {
             return Self::read(file);

@@ -80,8 +80,8 @@ impl Rescuer {
         self.repeat_forgotten_deletions(admin).await
     }
 
-    /// Deletes records again if a tier now ends before a start that the controllers have once committed. Only a restore of
-    /// the metadata can cause that. The leader can't tell such a gap from lost objects, and asks for this.
+    /// Deletes records again if a tier now ends before a start that the controllers have once committed. Only a restore
+    /// of the metadata can cause that. The leader can't tell such a gap from lost objects, and asks for this.
     async fn repeat_forgotten_deletions(&self, admin: &Admin) -> Result<(), AdminError> {
         let image = self.metadata.newest();
         let tiers = self.watch.borrow().tiers();
@@ -98,8 +98,8 @@ impl Rescuer {
         Ok(())
     }
 
-    /// Returns whether faults may have destroyed the transaction's marker, or its coordinator's record of it. The partition
-    /// does not tell which coordinator that is.
+    /// Returns whether faults may have destroyed the transaction's marker, or its coordinator's record of it. The
+    /// partition does not tell which coordinator that is.
     fn may_hang(&self, hanging: &HangingTransaction) -> bool {
         let image = self.metadata.newest();
         let own =
@@ -109,8 +109,8 @@ impl Rescuer {
         partitions.any(|partition| self.watch.borrow().has_discarded(partition))
     }
 
-    /// Returns whether a leader with corrupt records waits for another replica's disk, which the faults have destroyed. The
-    /// broker can't tell that from a disk that is not mounted, and its log asks the operator to change the policy.
+    /// Returns whether a leader with corrupt records waits for another replica's disk, which the faults have destroyed.
+    /// The broker can't tell that from a disk that is not mounted, and its log asks the operator to change the policy.
     fn waits_for_destroyed_disk(&self, topic: &TopicState) -> bool {
         let image = self.metadata.newest();
         let waits = |state: &PartitionState| {

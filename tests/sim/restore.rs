@@ -62,8 +62,8 @@ struct BucketCopy {
 }
 
 impl BucketCopy {
-    /// Returns whether a restore has failed for an object of a deleted topic. The simulation purges these after 3 s, so the
-    /// newest catalog can still have the topic.
+    /// Returns whether a restore has failed for an object of a deleted topic. The simulation purges these after 3 s, so
+    /// the newest catalog can still have the topic.
     fn is_about_deleted_topic(&self, failure: &AdminError) -> bool {
         self.deleted.iter().any(|topic| failure.to_string().contains(&format!("/{topic}/")))
     }

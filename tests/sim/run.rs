@@ -26,10 +26,11 @@ use crate::world::World;
 
 /// After the last fault everything must work again within this time.
 const RECOVERY: Duration = Duration::from_secs(30);
-/// The additional time for stock clients after a broker has died for good. An idle client notices that only when a request on
-/// its old connection times out. That happens to the consumer of a pipeline, and then to its producer.
+/// The additional time for stock clients after a broker has died for good. An idle client notices that only when a
+/// request on its old connection times out. That happens to the consumer of a pipeline, and then to its producer.
 const STALE_CONNECTION_TIMEOUTS: Duration = Duration::from_secs(20);
-/// Running brokers notice a restore of the metadata, and stop, within this time. Until then, the cluster only seems to work.
+/// Running brokers notice a restore of the metadata, and stop, within this time. Until then, the cluster only seems to
+/// work.
 const RESTORE_NOTICED_WITHIN: Duration = Duration::from_secs(3);
 /// More simulated time than any run needs after its load.
 const REST_MAX: Duration = Duration::from_secs(600);

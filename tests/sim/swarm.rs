@@ -18,7 +18,8 @@ use crate::size::Size;
 use crate::workloads::mix::{Mix, Workload};
 use crate::workloads::{REPLICAS, TOPICS_WITHOUT_COORDINATORS};
 
-/// The chance of [`Kind::Moves`] and [`Kind::Configs`], whatever the density. They matter together with all other kinds.
+/// The chance of [`Kind::Moves`] and [`Kind::Configs`], whatever the density. They matter together with all other
+/// kinds.
 const COMMON_PERCENT: u64 = 55;
 /// The chance that a seed with disk faults lets them exceed the fault model.
 const RECKLESS_PERCENT: u64 = 10;
@@ -32,7 +33,8 @@ const RECONFIGURATION_PERCENT: u64 = 30;
 const LASTING_PERCENT: u64 = 25;
 /// The chance that a small run has [`Kind::Moments`], and at most one other kind.
 const MOMENTS_PERCENT: u64 = 15;
-/// The chance that nodes are distant, that their links are slow, and that brokers have small budgets. Each is drawn alone.
+/// The chance that nodes are distant, that their links are slow, and that brokers have small budgets. Each is drawn
+/// alone.
 const SCARCITY_PERCENT: u64 = 10;
 /// With this cache, a leader serves all but the newest records from its disk.
 const SMALL_CACHE_BYTES: usize = 8 << 10;
@@ -83,7 +85,8 @@ pub struct Swarm {
     pub link: Link,
 }
 
-/// The values of the fields that a regression's file lacks. Give a new field the value with which runs stay as they were.
+/// The values of the fields that a regression's file lacks. Give a new field the value with which runs stay as they
+/// were.
 impl Default for Swarm {
     fn default() -> Self {
         Self {
@@ -173,7 +176,8 @@ impl Swarm {
         }
     }
 
-    /// Sets the workloads. Adds the scenario of tiered storage if they use a bucket, and otherwise leaves out its faults.
+    /// Sets the workloads. Adds the scenario of tiered storage if they use a bucket, and otherwise leaves out its
+    /// faults.
     pub fn with_mix(mut self, mix: Mix) -> Self {
         if mix.contains(&Workload::Tiered) {
             self.kinds.extend(self.tier_scenario);

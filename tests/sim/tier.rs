@@ -1,5 +1,5 @@
-//! The choices of a seed for tiered storage. All sizes and times are so small that a run has many objects, and that most
-//! of its records are soon only in the bucket.
+//! The choices of a seed for tiered storage. All sizes and times are so small that a run has many objects, and that
+//! most of its records are soon only in the bucket.
 
 use std::time::Duration;
 

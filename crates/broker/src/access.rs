@@ -231,7 +231,8 @@ impl AccessControl {
         self.applies_to(caller).then(|| caller.identity())
     }
 
-    /// Returns whether `caller` may carry out `operation` on a resource. Returns false if the broker has no metadata yet.
+    /// Returns whether `caller` may carry out `operation` on a resource. Returns false if the broker has no metadata
+    /// yet.
     pub fn allows(&self, caller: &Caller, operation: Operation, resource: ResourceType, name: &str) -> bool {
         let decide = |index: &AclIndex| index.allows(&caller.principal, caller.address, operation, resource, name);
         !self.applies_to(caller) || self.with_newest(decide).unwrap_or(false)

@@ -102,7 +102,9 @@ impl AuditLimiter {
         let write_later = move |held_back: u64| {
             let Who { principal, address, listener } = Who::new(&sender);
             let outcome = "unknown";
-            tracing::info!(target: "audit", principal, address, listener, resource, outcome, held_back, "{OUTSIDE_COMMIT}");
+            tracing::info!(
+                target: "audit", principal, address, listener, resource, outcome, held_back, "{OUTSIDE_COMMIT}"
+            );
         };
         self.admit(OUTSIDE_COMMITS, &caller.principal, OUTSIDE_COMMIT, Subject::Chosen(group), write_later)
     }
@@ -113,8 +115,8 @@ fn truncate(name: &str) -> String {
     name.chars().take(REJECTED_NAME_MAX).collect()
 }
 
-/// A change that an administrator asks for, and is authorized to. Writes its line once the outcome is known, or when the
-/// request is dropped before that.
+/// A change that an administrator asks for, and is authorized to. Writes its line once the outcome is known, or when
+/// the request is dropped before that.
 pub struct AdminChange<'a> {
     caller: &'a Caller,
     description: Description,

@@ -46,8 +46,8 @@ const TOKEN_LOGIN_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Checks the tokens with which clients authenticate (JWT, RFC 7519). The program that starts the broker has the keys
 /// for it.
 pub trait TokenVerifier: Send + Sync + 'static {
-    /// Returns what `token` says, if it is valid at the time `now_ms` (Unix time in milliseconds). Otherwise returns the
-    /// reason, as in "it has expired". The client is told the reason, too. May wait for new keys.
+    /// Returns what `token` says, if it is valid at the time `now_ms` (Unix time in milliseconds). Otherwise returns
+    /// the reason, as in "it has expired". The client is told the reason, too. May wait for new keys.
     fn verify<'a>(&'a self, token: &'a str, now_ms: i64) -> BoxFuture<'a, Result<VerifiedToken, String>>;
 }
 
@@ -210,9 +210,9 @@ impl Authentication {
         Session::new(Principal::user(user), self.expiry(None), Some(password))
     }
 
-    /// Checks the token of a client that connects from `address`. `act_as` is the user that the client wants to be; empty
-    /// text stands for the token's user. Fails with [`ErrorCode::AuthenticationFailed`] if the token is not valid, or is
-    /// another user's.
+    /// Checks the token of a client that connects from `address`. `act_as` is the user that the client wants to be;
+    /// empty text stands for the token's user. Fails with [`ErrorCode::AuthenticationFailed`] if the token is not
+    /// valid, or is another user's.
     pub async fn by_token(&self, token: &str, act_as: &str, address: Option<IpAddr>) -> Result<Session, RequestError> {
         let now_ms = self.clock.now_ms();
         let verified = match &self.tokens {

@@ -132,8 +132,8 @@ fn forget_old(all: &mut BTreeMap<ClientKey, NotedError>, now: Instant) {
     });
 }
 
-/// Forgets the client with the fewest requests; among several, the one whose last request is the oldest. So a client that
-/// makes up a new name for each request does not push out one that has the same trouble again and again.
+/// Forgets the client with the fewest requests; among several, the one whose last request is the oldest. So a client
+/// that makes up a new name for each request does not push out one that has the same trouble again and again.
 fn make_room(all: &mut BTreeMap<ClientKey, NotedError>, now: Instant) {
     forget_old(all, now);
     let least = all.iter().min_by_key(|(_, trouble)| (trouble.recent_requests(), trouble.last_at));

@@ -53,7 +53,8 @@ pub struct BrokerConfig {
     /// The settings of the whole process that differ from their defaults. The broker only reports them, for the
     /// consoles of all brokers.
     pub changed_settings: BTreeMap<String, String>,
-    /// The process sets this while a worker thread of the broker's runtime is blocked. The broker then sends no heartbeats.
+    /// The process sets this while a worker thread of the broker's runtime is blocked. The broker then sends no
+    /// heartbeats.
     pub is_worker_blocked: Arc<AtomicBool>,
     /// The runtime of the broker's session with the active controller. `None`: the one that starts the broker.
     pub session_runtime: Option<tokio::runtime::Handle>,
@@ -141,7 +142,8 @@ impl BrokerConfig {
         names.sort_unstable();
         if names.first().is_some_and(|name| name.is_empty()) || names.windows(2).any(|pair| pair[0] == pair[1]) {
             return wrong(
-                "each listener needs a name of its own; broker.listen has the name DEFAULT, and broker.internal_listen the name NODES",
+                "each listener needs a name of its own; broker.listen has the name DEFAULT, and broker.internal_listen \
+                 the name NODES",
             );
         }
         Ok(())

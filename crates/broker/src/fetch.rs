@@ -1,7 +1,7 @@
 //! Consumers' fetch requests for several partitions, whichever protocol they arrive by.
 //!
-//! The partitions of a request are a [`FetchSet`], which the protocol keeps for the consumer's next request. So a request reads
-//! only the partitions that have changed. [`RecordRequests::poll`] decides whether it has to wait.
+//! The partitions of a request are a [`FetchSet`], which the protocol keeps for the consumer's next request. So a
+//! request reads only the partitions that have changed. [`RecordRequests::poll`] decides whether it has to wait.
 //!
 //! Records in the cache are passed on without a copy. Records in files are read after the attempt, without any lock
 //! ([`RecordRequests::respond`]). A response takes a share of `limits.unsent_bytes_max` until it is sent.
@@ -61,8 +61,8 @@ pub struct Reader {
 /// The result of looking at partitions once.
 #[derive(Default)]
 pub struct Attempt {
-    /// Partitions with records, with an error, with a pending download, or with another replica that the consumer should
-    /// read from. With [`FetchRequest::with_empty`], partitions without records too.
+    /// Partitions with records, with an error, with a pending download, or with another replica that the consumer
+    /// should read from. With [`FetchRequest::with_empty`], partitions without records too.
     pub found: Vec<(FetchFrom, Result<PartitionRead, PartitionError>)>,
     /// The response can be sent now. Otherwise the request may wait for more records.
     is_enough: bool,
@@ -192,10 +192,11 @@ impl RecordRequests {
     }
 
     /// Returns the response of an attempt at `request`. Reads the records that are in files, once the read budget has
-    /// room for the old ones. If `memory` has no room for the response, makes a new attempt at the same partitions for a small one.
+    /// room for the old ones. If `memory` has no room for the response, makes a new attempt at the same partitions for
+    /// a small one.
     ///
-    /// Compaction or retention may have removed a file since the attempt. One more attempt then finds the new file, or the
-    /// new log start. So the consumer gets no response without records while there are some.
+    /// Compaction or retention may have removed a file since the attempt. One more attempt then finds the new file, or
+    /// the new log start. So the consumer gets no response without records while there are some.
     ///
     /// The future holds a share of the read budget at times, so the caller must not stop polling it.
     pub async fn respond(

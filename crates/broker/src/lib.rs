@@ -1,8 +1,8 @@
 //! The request layer of a broker: what clients can ask, whichever protocol they speak, and who may ask it.
 //!
 //! The logs and their replication are below, in `highwater-replica`. The protocols are above, in `highwater-grpc` and
-//! `highwater-kafka-server`, and reach this crate through a [`BrokerApi`]. The rules of groups and transactions are in the
-//! pure crate `highwater-coordination`.
+//! `highwater-kafka-server`, and reach this crate through a [`BrokerApi`]. The rules of groups and transactions are in
+//! the pure crate `highwater-coordination`.
 //! - [`produce`] and [`fetch`]: requests for records.
 //! - [`share`]: delivers records to the workers of queues.
 //! - [`requests`]: all other requests of clients.

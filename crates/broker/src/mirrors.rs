@@ -9,8 +9,8 @@ use highwater_types::{ErrorCode, GroupId, RequestError};
 
 /// The mirrors of one broker.
 pub trait Mirrors: Send + Sync {
-    /// Returns once a new member may join the group (M3). Fails with `CoordinatorLoadInProgress`, after about a second, if
-    /// the group has yet to leave the source of a mirror.
+    /// Returns once a new member may join the group (M3). Fails with `CoordinatorLoadInProgress`, after about a second,
+    /// if the group has yet to leave the source of a mirror.
     fn admit_member<'a>(&'a self, group: &'a GroupId) -> BoxFuture<'a, Result<(), RequestError>>;
 
     /// Returns this broker's report on each mirror, by its name.

@@ -2,8 +2,8 @@
 //!
 //! **Invariants**
 //! - Nothing is written to a partition whose records are rejected.
-//! - The requests of one connection are appended in the order in which it calls [`RecordRequests::produce`], if it awaits
-//!   each call before the next one.
+//! - The requests of one connection are appended in the order in which it calls [`RecordRequests::produce`], if it
+//!   awaits each call before the next one.
 //! - Each request gets exactly one response: see [`PendingProduce`].
 
 use std::sync::Arc;

@@ -273,8 +273,8 @@ impl MeteredClient<'_> {
 /// - The first request waits once for the debt that it finds. Other connections can't starve it by adding to the debt.
 /// - No request starts while the debt is [`THROTTLE_MAX`] or more, however many connections the client has.
 ///
-/// Example: the quota is 50 kB/s, and the bucket is empty. A client sends 100 kB, is told to wait 2 s, and connects again
-/// instead. The first request of the new connection waits for these 2 s.
+/// Example: the quota is 50 kB/s, and the bucket is empty. A client sends 100 kB, is told to wait 2 s, and connects
+/// again instead. The first request of the new connection waits for these 2 s.
 #[derive(Debug, Default)]
 pub struct QuotaGate {
     has_waited: bool,

@@ -15,8 +15,8 @@ use tokio::sync::Semaphore;
 
 use crate::access::{AccessControl, Caller};
 
-/// The largest number of partitions in the fetch sets that all connections and streams keep between requests. Each takes
-/// about 250 bytes. Fetch sessions have a limit of their own.
+/// The largest number of partitions in the fetch sets that all connections and streams keep between requests. Each
+/// takes about 250 bytes. Fetch sessions have a limit of their own.
 pub(crate) const KEPT_PARTITIONS_MAX: usize = 400_000;
 
 /// Checks what a caller may do, and passes its requests for records to the partitions.

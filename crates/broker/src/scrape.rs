@@ -259,8 +259,8 @@ impl BrokerScrape {
         page.add(&f::QUEUE_SESSIONS, &[], self.shares.session_count());
     }
 
-    /// Writes how many findings there are of each kind. They are about the whole cluster, so only one broker writes them:
-    /// the unfenced one with the lowest id.
+    /// Writes how many findings there are of each kind. They are about the whole cluster, so only one broker writes
+    /// them: the unfenced one with the lowest id.
     async fn findings(&self, page: &mut Page) {
         let image = self.link.image();
         let first = image.brokers.values().find(|broker| broker.is_active());

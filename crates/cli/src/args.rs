@@ -25,8 +25,8 @@ use crate::{output, prompt};
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 
 /// The arguments of commands that connect to a cluster.
-// `ConnectArgs::cluster` reads the variables of the first two arguments. If clap read them, a variable could not be told
-// from a flag, and `--context prod` would go to the cluster of HIGHWATER_BOOTSTRAP.
+// `ConnectArgs::cluster` reads the variables of the first two arguments. If clap read them, a variable could not be
+// told from a flag, and `--context prod` would go to the cluster of HIGHWATER_BOOTSTRAP.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Connection")]
 pub struct ConnectArgs {

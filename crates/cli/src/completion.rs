@@ -100,8 +100,8 @@ fn mirror_names() -> Vec<String> {
     })
 }
 
-/// Returns whether a name is the same word with and without quotes. Shells insert what is completed without quotes. So the
-/// name `$(reboot)`, which any client can give a group, would be run as a command.
+/// Returns whether a name is the same word with and without quotes. Shells insert what is completed without quotes. So
+/// the name `$(reboot)`, which any client can give a group, would be run as a command.
 fn is_plain(name: &str) -> bool {
     quote(name) == name && !name.starts_with('-')
 }

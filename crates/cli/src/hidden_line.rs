@@ -8,8 +8,8 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, 
 /// The longest line that Linux returns, with its end.
 const LINE_BYTES_MAX: usize = 4096;
 
-/// Reads a line that is typed at `terminal`, and does not show it. Returns the line without its end. After Ctrl-C, fails
-/// with [`io::ErrorKind::Interrupted`].
+/// Reads a line that is typed at `terminal`, and does not show it. Returns the line without its end. After Ctrl-C,
+/// fails with [`io::ErrorKind::Interrupted`].
 ///
 /// The terminal shows again what is typed once this returns. Usually, Ctrl-C ends a process immediately, and the
 /// terminal would stay as it is. So Ctrl-C is an end of the line here, and the caller decides what follows.

@@ -52,7 +52,8 @@ pub fn print_line(text: impl std::fmt::Display) -> Outcome {
     Ok(out.flush()?)
 }
 
-/// Prints `text` and a line end on standard error. If that is closed, nothing is printed, where `eprintln!` would panic.
+/// Prints `text` and a line end on standard error. If that is closed, nothing is printed, where `eprintln!` would
+/// panic.
 pub fn print_message(text: impl std::fmt::Display) {
     // An error has no place where it could be reported: standard error is closed.
     let _ = writeln!(std::io::stderr().lock(), "{text}");

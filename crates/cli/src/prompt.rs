@@ -87,8 +87,8 @@ fn ask(question: &str) -> Outcome<String> {
     terminal.write_line("")?;
     let password = match typed {
         Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-            // Ctrl-C at a terminal also ends the script that runs this command. If the signal can't be sent, or does not
-            // end this process, the command fails.
+            // Ctrl-C at a terminal also ends the script that runs this command. If the signal can't be sent, or does
+            // not end this process, the command fails.
             let _ = kill_current_process_group(Signal::INT);
             return Err(Failure::failed("interrupted"));
         }

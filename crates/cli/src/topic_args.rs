@@ -28,7 +28,9 @@ pub struct TopicArgs {
     #[arg(value_name = "TOPIC", required_unless_present = "topic_flags", add = completion::topics())]
     topic_names: Vec<String>,
     /// Topic name (repeatable).
-    #[arg(long = "topic", value_name = "TOPIC", hide = true, conflicts_with = "topic_names", add = completion::topics())]
+    #[arg(
+        long = "topic", value_name = "TOPIC", hide = true, conflicts_with = "topic_names", add = completion::topics()
+    )]
     topic_flags: Vec<String>,
 }
 

@@ -134,8 +134,9 @@ where
     Ok(responses.into_iter().flatten().collect())
 }
 
-/// Does the same as [`call_all_brokers`] for the coordinators that the internal `topic` has. Fails if one of its partitions stays
-/// without a leader, because the responses would be incomplete. A client that may not see the topic can't tell.
+/// Does the same as [`call_all_brokers`] for the coordinators that the internal `topic` has. Fails if one of its
+/// partitions stays without a leader, because the responses would be incomplete. A client that may not see the topic
+/// can't tell.
 pub(crate) async fn call_all_coordinators<T, F, Fut>(
     client: &ClientInner,
     what: &str,

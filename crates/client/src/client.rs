@@ -187,8 +187,8 @@ impl Client {
         self.inner.topic(name).await
     }
 
-    /// Creates a missing topic if the cluster has `auto.create.topics.enable`, and the user may create it. Otherwise does
-    /// nothing. A producer's `send` does this by itself. Consumers never create a topic.
+    /// Creates a missing topic if the cluster has `auto.create.topics.enable`, and the user may create it. Otherwise
+    /// does nothing. A producer's `send` does this by itself. Consumers never create a topic.
     pub async fn auto_create_topic(&self, name: &str) {
         self.inner.auto_create_topic(name).await;
     }
@@ -246,17 +246,17 @@ impl ClientBuilder {
     /// Sets a function that returns the token (JWT) with which the client authenticates, instead of a user and a
     /// password.
     ///
-    /// The client calls it for each request and each stream that it opens, so the function should return immediately. Tokens
-    /// end: the function has to return a new one before that. If it fails, the client sends the last token again.
-    /// Brokers accept tokens only over TLS, or from the same machine.
+    /// The client calls it for each request and each stream that it opens, so the function should return immediately.
+    /// Tokens end: the function has to return a new one before that. If it fails, the client sends the last token
+    /// again. Brokers accept tokens only over TLS, or from the same machine.
     #[must_use]
     pub fn token(mut self, source: impl Fn() -> io::Result<String> + Send + Sync + 'static) -> Self {
         self.token = Some(Arc::new(source));
         self
     }
 
-    /// Encrypts all connections with TLS. [`ClientTls::default`](crate::ClientTls::default) trusts the CAs of the operating
-    /// system. [`build`](Self::build) reads the files once. Needs the feature `tls`.
+    /// Encrypts all connections with TLS. [`ClientTls::default`](crate::ClientTls::default) trusts the CAs of the
+    /// operating system. [`build`](Self::build) reads the files once. Needs the feature `tls`.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn tls(mut self, tls: crate::ClientTls) -> Self {

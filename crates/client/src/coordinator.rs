@@ -63,7 +63,8 @@ impl<S> Coordinator<S> {
         };
         let response = tokio::select! {
             biased;
-            response = call_broker_once(&self.client, what, broker, deadline, send((self.service)(channel))) => response,
+            response = call_broker_once(&self.client, what, broker, deadline, send((self.service)(channel))) =>
+                response,
             error = until_fenced(&self.client, what, broker) => Err(error),
         };
         if let Err(error) = &response

@@ -8,7 +8,8 @@ use crate::call::call_leader;
 use crate::client::ClientInner;
 use crate::{AdminError, Position};
 
-/// Returns the position after the last record of `epoch` or an earlier one. `None` if the partition never had that epoch.
+/// Returns the position after the last record of `epoch` or an earlier one. `None` if the partition never had that
+/// epoch.
 pub(crate) async fn end_of_epoch(
     client: &ClientInner,
     topic: &str,
@@ -34,8 +35,8 @@ pub(crate) async fn end_of_epoch(
         .map(|end| Position { offset: Offset::new(end.end_offset), leader_epoch: LeaderEpoch::new(end.leader_epoch) }))
 }
 
-/// Returns the leader epoch of the record before `offset`, or [`LeaderEpoch::NONE`] if the log has no such record. Takes
-/// one request for each later epoch.
+/// Returns the leader epoch of the record before `offset`, or [`LeaderEpoch::NONE`] if the log has no such record.
+/// Takes one request for each later epoch.
 pub(crate) async fn epoch_before(
     client: &ClientInner,
     topic: &str,

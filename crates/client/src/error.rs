@@ -137,8 +137,8 @@ pub struct FlushError {
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConsumeError {
-    /// The topic does not exist, or it was deleted while it was read. Brokers also say so of topics that no ACL lets the
-    /// user see.
+    /// The topic does not exist, or it was deleted while it was read. Brokers also say so of topics that no ACL lets
+    /// the user see.
     #[error("{message}")]
     UnknownTopic {
         /// The topic asked for.
@@ -198,8 +198,8 @@ pub enum ConsumeError {
     /// with `diverged_at` 50 and `leader_epoch` 5: the records 50 to 99 that it has seen are gone, and other records
     /// will take their offsets.
     ///
-    /// If `leader_epoch` is below that of the last record read, the logs differ from the first record of a later epoch that
-    /// the consumer has read. That may be before `diverged_at`.
+    /// If `leader_epoch` is below that of the last record read, the logs differ from the first record of a later epoch
+    /// that the consumer has read. That may be before `diverged_at`.
     #[error(
         "{topic}-{partition}: the log was truncated below the position {position}: it agrees with what was read only \
          up to offset {diverged_at} at most (leader epoch {leader_epoch}); continue there or earlier"

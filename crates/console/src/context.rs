@@ -45,7 +45,8 @@ pub struct ConsoleOptions {
     /// `None`: pages name the cluster by its id.
     pub cluster_name: Option<String>,
     pub is_read_only: bool,
-    /// The further names to which the console responds without a login. `None`: all, because browsers check its certificate.
+    /// The further names to which the console responds without a login. `None`: all, because browsers check its
+    /// certificate.
     pub allowed_hosts: Option<Vec<String>>,
     pub schemas: Arc<Schemas>,
 }

@@ -5,9 +5,9 @@
 //! - Only pages of the console change anything, and only by POST. The browser says where a request comes from: in
 //!   `Sec-Fetch-Site` or, over plain HTTP from another machine, in `Origin`.
 //! - Links may lead to the console, but its pages can't be loaded as parts of other pages.
-//! - Without a login and TLS, the console responds only to `localhost`, IP addresses and configured names. Otherwise a page of
-//!   `evil.example` could read the responses, once that name points to the console (DNS rebinding). The browser's address
-//!   says nothing about that: behind a published port, it is that of the container's gateway.
+//! - Without a login and TLS, the console responds only to `localhost`, IP addresses and configured names. Otherwise a
+//!   page of `evil.example` could read the responses, once that name points to the console (DNS rebinding). The
+//!   browser's address says nothing about that: behind a published port, it is that of the container's gateway.
 
 use std::net::IpAddr;
 

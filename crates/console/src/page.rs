@@ -101,7 +101,8 @@ impl HtmlPage {
                 @if let Some(cluster) = &header.cluster { span.cluster title={ "Cluster " (cluster) } { (cluster) } }
                 @if header.is_read_only { span.quiet.small { "read-only" } }
                 nav aria-label="Pages" {
-                    @for &(tab, name, address) in TABS.iter().filter(|(tab, ..)| *tab != Tab::Mirrors || header.has_mirrors) {
+                    @for &(tab, name, address) in TABS.iter()
+                        .filter(|(tab, ..)| *tab != Tab::Mirrors || header.has_mirrors) {
                         a href=(address) aria-current=[(self.tab == Some(tab)).then_some("page")] { (name) }
                     }
                 }

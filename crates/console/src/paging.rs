@@ -19,8 +19,8 @@ pub struct Paging {
 }
 
 impl Paging {
-    /// `page` is the number in the address, counted from 1. Any other text stands for the first page, and a number that is
-    /// too high for the last one.
+    /// `page` is the number in the address, counted from 1. Any other text stands for the first page, and a number that
+    /// is too high for the last one.
     pub fn new(total: usize, page: &str) -> Self {
         let last = total.saturating_sub(1) / ROWS;
         Self { total, page: page.parse::<usize>().unwrap_or(1).saturating_sub(1).min(last) }

@@ -2,8 +2,8 @@
 //!
 //! Raft's log stays as it is, and its snapshot is compressed. It does not matter how the controller was stopped.
 //!
-//! **Invariant**: the last step is one atomic write of the snapshot and the new format version. After a crash before it,
-//! the next start converts the store again. After it, 0.6.0 rejects the store.
+//! **Invariant**: the last step is one atomic write of the snapshot and the new format version. After a crash before
+//! it, the next start converts the store again. After it, 0.6.0 rejects the store.
 
 use std::io::Write as _;
 use std::path::Path;

@@ -90,7 +90,9 @@ impl<F: Fn() -> String> Guide<F> {
 
     fn warn(&self, connection: &BoxedIo, what: &str) {
         if let Some(held_back) = self.warnings.admit() {
-            tracing::warn!(peer = ?connection.peer().address, held_back, "{what}; closed its connection: {}", (self.directions)());
+            tracing::warn!(
+                peer = ?connection.peer().address, held_back, "{what}; closed its connection: {}", (self.directions)()
+            );
         }
     }
 }

@@ -13,7 +13,8 @@ use crate::words::{brokers, by_number, list};
 
 /// A replica whose gap to its leader has not shrunk for this time does not catch up.
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(60);
-/// A throttle above this multiple of the rate at which producers write to the leader is not what keeps a replica behind.
+/// A throttle above this multiple of the rate at which producers write to the leader is not what keeps a replica
+/// behind.
 const THROTTLE_FACTOR_MAX: f64 = 2.0;
 /// The throttle for all replicas that are not in sync.
 const THROTTLE_SETTING: &str = "broker.move_bytes_per_second_max";

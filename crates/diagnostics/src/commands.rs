@@ -157,7 +157,8 @@ pub fn abort_transaction(topic: &TopicName, partition: PartitionId, producer_id:
     format!("highwater transaction abort --topic {topic} --partition {partition} --producer-id {producer_id}")
 }
 
-/// Lets a group without members go on at the oldest or the newest record of a partition. `to` is `earliest` or `latest`.
+/// Lets a group without members go on at the oldest or the newest record of a partition. `to` is `earliest` or
+/// `latest`.
 pub fn reset_offset(group: &GroupId, topic: &TopicName, partition: PartitionId, to: &str) -> String {
     format!("highwater group reset-offsets {} {topic} --partition {partition} --to {to}", quote(group.as_str()))
 }

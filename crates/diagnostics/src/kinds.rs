@@ -75,9 +75,9 @@ finding_kinds! {
          `unclean.leader.election` to `balanced`, or to `proactive` for a partition with one replica.";
     TIER_OBJECT_MISSING = Outage, "tier_object_missing",
         "Old records can't be read, because an object in the bucket is missing or corrupt. Consumers stop there.",
-        "Start all brokers with replicas of the partition, and wait ten minutes: an in-sync replica that has the records \
-         takes over, and uploads them again. Otherwise restore the object from the bucket's versioning. As a last \
-         resort, delete all records up to its end, with `highwater topic delete-records`.";
+        "Start all brokers with replicas of the partition, and wait ten minutes: an in-sync replica that has the \
+         records takes over, and uploads them again. Otherwise restore the object from the bucket's versioning. As a \
+         last resort, delete all records up to its end, with `highwater topic delete-records`.";
     TIER_BLOCKS_PARTITION = Outage, "tier_blocks_partition",
         "A partition is offline. After an unclean election or a restore, its leader has to read \
          from the bucket first, and that fails.",
@@ -109,7 +109,8 @@ finding_kinds! {
         "A broker has started, and is not online yet. Other brokers lead its partitions.",
         "Wait. If it takes long, the broker's log says why.";
     LOGS_BEING_CREATED = Risk, "logs_being_created",
-        "A broker creates the logs of more than 100 new partitions. Until it is done, clients wait for these partitions.",
+        "A broker creates the logs of more than 100 new partitions. Until it is done, clients wait for these \
+         partitions.",
         "Wait. If it takes more than a minute, check the broker's disk.";
     BROKER_UNRESPONSIVE = Risk, "broker_unresponsive",
         "The controllers consider a broker online, but it does not respond to some or all of the other brokers. \
@@ -147,11 +148,13 @@ finding_kinds! {
          replica leads.",
         "Check the disk and what else uses it. Stop the broker if the disk can't be repaired soon.";
     TIER_UNREACHABLE = Risk, "tier_unreachable",
-        "Calls to the bucket fail. Uploads, retention and reads of old records wait, so tiered topics grow on the disks.",
+        "Calls to the bucket fail. Uploads, retention and reads of old records wait, so tiered topics grow on the \
+         disks.",
         "Repair the store, the network or the credentials. `highwater config check` on a broker tries each call.";
     TIER_OBJECT_UNREADABLE = Risk, "tier_object_unreadable",
         "The scrubber can't read an object, although the store responds. Consumers may not get its records either.",
-        "Check the permissions, the storage class and the encryption key of the object. The scrubber tries again every minute.";
+        "Check the permissions, the storage class and the encryption key of the object. The scrubber tries again every \
+         minute.";
     TIER_BEHIND = Risk, "tier_behind",
         "Records have waited for their upload for twice `tier.upload_interval_ms`, or fill four objects. They stay on \
          the disks, and a restore would lose them.",
@@ -166,8 +169,8 @@ finding_kinds! {
         "Another cluster has taken over objects of this cluster after a restore. This cluster does not delete them.",
         "If the other cluster has replaced this one, stop this one. If it is permanently gone, delete its claims.";
     TIER_CLUSTER_CLONED = Risk, "tier_cluster_cloned",
-        "The bucket has a catalog with this cluster's id that this cluster has not written. One of two clusters was started \
-         from copies of the other's disks. This one deletes no objects.",
+        "The bucket has a catalog with this cluster's id that this cluster has not written. One of two clusters was \
+         started from copies of the other's disks. This one deletes no objects.",
         "Stop the other cluster, or restart its brokers with `tier.read_only=true`. Then resume the deletion here.";
     DELETION_PAUSED = Risk, "deletion_paused",
         "Retention and compaction are paused, as after a restore or rollback of the metadata. The disks fill up.",
@@ -196,8 +199,8 @@ finding_kinds! {
          cut-over has fenced the source.",
         "Remove the cause that the error names. The mirror retries automatically.";
     MIRROR_OFFSETS_NOT_COPIED = Risk, "mirror_offsets_not_copied",
-        "A mirror can't copy the offsets of a consumer group or a queue. After a fail-over, its members would repeat or \
-         skip records.",
+        "A mirror can't copy the offsets of a consumer group or a queue. After a fail-over, its members would repeat \
+         or skip records.",
         "Remove the cause that the error names. The coordinator retries automatically.";
     MIRROR_MISSED_RECORDS = Risk, "mirror_missed_records",
         "In the last 24 hours, the source has deleted records before the mirror had copied them.",
@@ -230,12 +233,12 @@ finding_kinds! {
          lists have no effect there, and a restart can fail.",
         "Correct the file that the finding names. The node tries again every 10 seconds.";
     RECORD_BLOCKS_GROUP = Risk, "record_blocks_group",
-        "Members of a consumer group fetch from the same offset again and again, and commit nothing. The cause can be a \
-         record, or any other failure before the commit.",
+        "Members of a consumer group fetch from the same offset again and again, and commit nothing. The cause can be \
+         a record, or any other failure before the commit.",
         "Check the member's log. Skip a record only if the log names it.";
     GROUP_REBALANCING = Risk, "group_rebalancing",
-        "A consumer group keeps rebalancing, because a member exceeds `max.poll.interval.ms`, crashes, leaves or asks for a \
-         rebalance again and again. Or a rebalance does not complete.",
+        "A consumer group keeps rebalancing, because a member exceeds `max.poll.interval.ms`, crashes, leaves or asks \
+         for a rebalance again and again. Or a rebalance does not complete.",
         "Check the log of the member that the finding names.";
     MEMBER_SILENT = Risk, "member_silent",
         "A member of a consumer group sends no heartbeats, and keeps its partitions until its session expires.",
@@ -254,21 +257,23 @@ finding_kinds! {
         "Records were deleted in the last 24 hours before a consumer group had read them.",
         "Write the records again, if their producers still have them. Keep records for longer.";
     RECORDS_EXPIRING = Risk, "records_expiring",
-        "Records that a consumer group has not read have reached three quarters of `retention.ms` or `retention.bytes`.",
+        "Records that a consumer group has not read have reached three quarters of `retention.ms` or \
+         `retention.bytes`.",
         "Keep records for longer, until the group has caught up.";
     GROUP_FALLS_BEHIND = Risk, "group_falls_behind",
         "A consumer group reads more slowly than producers write, or a quota keeps it behind.",
         "Follow the finding: it names a hot key, a slow member, a commit for each record or a quota if there is one.";
     DEAD_LETTERS_REJECTED = Risk, "dead_letters_rejected",
-        "A queue can't write to its dead-letter topic. The records wait, and in an ordered queue they hold back their keys.",
+        "A queue can't write to its dead-letter topic. The records wait, and in an ordered queue they hold back their \
+         keys.",
         "Create the topic with `errors.deadletterqueue.group.enable=true`, or repair what the error names.";
     QUEUE_WINDOW_FULL = Risk, "queue_window_full",
         "A queue reads no further in a partition, because too many earlier records wait for one key or for their \
          delivery time. Later records are not delivered, although workers may be idle.",
         "Follow the finding: it names the first record of the key, or the delay.";
     QUEUE_FALLS_BEHIND = Risk, "queue_falls_behind",
-        "The workers of a queue finish fewer records than producers write, or records wait and the queue has no workers. \
-         Delayed records are ignored.",
+        "The workers of a queue finish fewer records than producers write, or records wait and the queue has no \
+         workers. Delayed records are ignored.",
         "Start more workers. Delete the queue if nobody needs it any more.";
     QUEUE_DELAY_TOO_LONG = Risk, "queue_delay_too_long",
         "A record of a queue is due after its retention ends, or in more than ten years. In an ordered queue, its key \
@@ -293,16 +298,17 @@ finding_kinds! {
         "Check whether records are missing. Write those again, from their producers or from the log that was \
          quarantined.";
     NO_SPARE_REPLICA = Notice, "no_spare_replica",
-        "A topic has several replicas, and `min.insync.replicas` demands all of them. Writes with `acks=all` are rejected \
-         whenever one of its brokers restarts. `highwater cluster health` prints a warning, and still exits with 0.",
+        "A topic has several replicas, and `min.insync.replicas` demands all of them. Writes with `acks=all` are \
+         rejected whenever one of its brokers restarts. `highwater cluster health` prints a warning, and still exits \
+         with 0.",
         "Raise the replication factor, or lower `min.insync.replicas`.";
     BALANCER_PAUSED = Notice, "balancer_paused",
-        "Automatic balancing is paused: moves were cancelled within the last hour, or a broker has not reported its disk \
-         usage. This is not reported if `controller.auto_balance=false`.",
+        "Automatic balancing is paused: moves were cancelled within the last hour, or a broker has not reported its \
+         disk usage. This is not reported if `controller.auto_balance=false`.",
         "Wait, or balance the cluster manually.";
     MOVE_STUCK = Notice, "move_stuck",
-        "A move of replicas needs a broker that is down, throttled or too slow, or the leader's log is corrupt. Clients \
-         use the old replicas.",
+        "A move of replicas needs a broker that is down, throttled or too slow, or the leader's log is corrupt. \
+         Clients use the old replicas.",
         "Repair that broker, raise the throttle, or cancel the move.";
     TRANSACTION_OPEN = Notice, "transaction_open",
         "`read_committed` consumers wait for a transaction that has been open for a while \
@@ -325,7 +331,8 @@ finding_kinds! {
     REQUEST_FLOOD = Notice, "request_flood",
         "A client sends more than 100 requests a second that move no records, such as Metadata, OffsetCommit or empty \
          fetches. Or it opens more than 20 connections a second.",
-        "Correct the client: the finding names the API and its settings. A `request_percentage` quota limits it meanwhile.";
+        "Correct the client: the finding names the API and its settings. A `request_percentage` quota limits it \
+         meanwhile.";
     CONNECTION_LEAK = Notice, "connection_leak",
         "A client has more than 200 connections, most of them idle, and keeps opening new ones.",
         "Let the application close its clients, or reuse one.";
@@ -338,14 +345,14 @@ finding_kinds! {
          certificates are valid.",
         "Synchronize the clock of its machine.";
     SCRUB_OVERDUE = Notice, "scrub_overdue",
-        "The scrubber has not verified all records of a disk for twice `broker.scrub_interval_ms`, and for more than an \
-         hour. Corruption may go unnoticed.",
+        "The scrubber has not verified all records of a disk for twice `broker.scrub_interval_ms`, and for more than \
+         an hour. Corruption may go unnoticed.",
         "Look for logs that it can't read, in the broker's log. Otherwise raise `broker.scrub_bytes_per_second_max`.";
     TIER_SCRUB_OVERDUE = Notice, "tier_scrub_overdue",
-        "The scrubber has not verified all objects of a tiered partition for twice `tier.scrub_interval_ms`, and for more \
-         than an hour. A lost object may go unnoticed.",
-        "Look for failed calls to the bucket, in the leader's log. Otherwise raise `broker.scrub_bytes_per_second_max` or \
-         `tier.scrub_interval_ms`.";
+        "The scrubber has not verified all objects of a tiered partition for twice `tier.scrub_interval_ms`, and for \
+         more than an hour. A lost object may go unnoticed.",
+        "Look for failed calls to the bucket, in the leader's log. Otherwise raise `broker.scrub_bytes_per_second_max` \
+         or `tier.scrub_interval_ms`.";
     GROUPS_NOT_CHECKED = Notice, "groups_not_checked",
         "A broker has not described its consumer groups in time. Their problems are missing among the findings.",
         "Try again. If it persists, check the load of the broker.";
@@ -353,20 +360,22 @@ finding_kinds! {
         "A consumer group is more than a minute behind its producers, and is catching up.",
         "Wait.";
     LAST_RECORD_UNCOMMITTED = Notice, "last_record_uncommitted",
-        "A consumer group has had a lag of exactly 1 for a minute, although it has committed after that record was written.",
+        "A consumer group has had a lag of exactly 1 for a minute, although it has committed after that record was \
+         written.",
         "Commit the offset after the last processed record, and not that record's own.";
     TOPIC_UNSUBSCRIBED = Notice, "topic_unsubscribed",
-        "A consumer group has committed offsets for a topic in the last 24 hours, but none of its members subscribes to it.",
+        "A consumer group has committed offsets for a topic in the last 24 hours, but none of its members subscribes \
+         to it.",
         "Check the members' subscriptions, unless the change is intended.";
     GROUP_WITHOUT_MEMBERS = Notice, "group_without_members",
-        "A consumer group has no members any more, and new records wait for it. A group that has run once for less than 5 \
-         minutes, and whose members have left cleanly, is ignored.",
+        "A consumer group has no members any more, and new records wait for it. A group that has run once for less \
+         than 5 minutes, and whose members have left cleanly, is ignored.",
         "Start its members. Delete the group if nobody needs it any more.";
     QUEUE_LOCKS_EXPIRE = Notice, "queue_locks_expire",
-        "The locks of at least 5 % of a queue's deliveries have expired in the last minutes. Workers crash or are too slow, \
-         and records may be processed twice.",
-        "Let workers fetch fewer records or renew their locks, or raise `share.record.lock.duration.ms`. Java workers need \
-         `share.acquire.mode=record_limit`.";
+        "The locks of at least 5 % of a queue's deliveries have expired in the last minutes. Workers crash or are too \
+         slow, and records may be processed twice.",
+        "Let workers fetch fewer records or renew their locks, or raise `share.record.lock.duration.ms`. Java workers \
+         need `share.acquire.mode=record_limit`.";
     QUEUE_RECORD_HELD = Notice, "queue_record_held",
         "A record is locked by a worker that has left its queue. Or a worker has held it for \
          `broker.progress_time_max_ms`, while records of the partition wait for their keys.",
@@ -379,16 +388,17 @@ finding_kinds! {
          Nobody has processed them, and nothing says which they were.",
         "Give the queue a dead-letter topic.";
     QUEUE_DELAYS_IGNORED = Notice, "queue_delays_ignored",
-        "Records were delivered immediately in the last minutes, because their header `highwater-deliver-at` is not a time.",
+        "Records were delivered immediately in the last minutes, because their header `highwater-deliver-at` is not a \
+         time.",
         "Let the producers write the milliseconds since 1970, as decimal text.";
     MIRROR_GROUP_WAITS = Notice, "mirror_group_waits",
-        "Members of a mirrored group or queue are held back, until it has no members at the source and its last offsets \
-         are copied. This is normal during a rolling restart.",
-        "Stop the group's members at the source, or remove the cause that the finding names. The members here then start \
-         automatically. A fail-over admits them at once, but loses the records and commits that are not copied.";
+        "Members of a mirrored group or queue are held back, until it has no members at the source and its last \
+         offsets are copied. This is normal during a rolling restart.",
+        "Stop the group's members at the source, or remove the cause that the finding names. The members here then \
+         start automatically. A fail-over admits them at once, but loses the records and commits that are not copied.";
     MIRROR_COPYING = Notice, "mirror_copying",
-        "A mirror makes progress with the records that the source had when the copy began, or when the partition's leader \
-         here changed.",
+        "A mirror makes progress with the records that the source had when the copy began, or when the partition's \
+         leader here changed.",
         "Wait.";
     ACCESS_CONTROL_OFF = Notice, "access_control_off",
         "The cluster has users, but no ACL and no super users. Every client that can connect has full access.",

@@ -12,8 +12,8 @@
 //! - If clients notice a problem, the finding says what they notice. The cause is in [`Finding::why`], and has no
 //!   finding of its own. Example: broker 2 is down, and so writes are rejected on 4 partitions. That is one finding.
 //! - There are at most a few findings of each kind, and the last one counts what the others leave out. Groups and
-//!   rejected clients each have their own, because their causes differ. [`condense`] shortens a list of them, and merges
-//!   findings that have one cause.
+//!   rejected clients each have their own, because their causes differ. [`condense`] shortens a list of them, and
+//!   merges findings that have one cause.
 
 mod absence;
 mod clients;

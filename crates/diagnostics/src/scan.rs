@@ -109,8 +109,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Returns the leaders' reports about replicas that are not in sync. In-sync replicas also lack the newest records for a
-/// moment, and do not count.
+/// Returns the leaders' reports about replicas that are not in sync. In-sync replicas also lack the newest records for
+/// a moment, and do not count.
 fn lagging_out_of_sync(report: &ClusterReport) -> BTreeMap<(TopicPartition, BrokerId), &LaggingReplica> {
     let is_out_of_sync = |replica: &&LaggingReplica| {
         report.image.partition(replica.partition).is_some_and(|state| !state.isr.contains(&replica.broker))

@@ -1,7 +1,7 @@
 //! Decides whether a broker can be stopped without an outage.
 //!
-//! Example: a partition has the replicas 1, 2 and 3, and `min.insync.replicas=2`. Broker 3 has just restarted, so the ISR
-//! is 1 and 2. Broker 3 can be stopped again, but brokers 1 and 2 have to wait until it has caught up.
+//! Example: a partition has the replicas 1, 2 and 3, and `min.insync.replicas=2`. Broker 3 has just restarted, so the
+//! ISR is 1 and 2. Broker 3 can be stopped again, but brokers 1 and 2 have to wait until it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,8 @@ use crate::kinds::{FindingKind, NO_ACTIVE_CONTROLLER, NO_QUORUM, PARTITIONS_UNAV
 use crate::report::{BrokerReport, ClusterReport};
 use crate::words::{brokers, count, partitions_of};
 
-/// Returns the outages that stopping the broker's process would cause or prolong. Internal topics count like all others.
+/// Returns the outages that stopping the broker's process would cause or prolong. Internal topics count like all
+/// others.
 pub fn stop_blockers(report: &ClusterReport, broker: &BrokerState) -> Vec<StopBlocker> {
     let topics = report.image.topics.values();
     let mut blockers: Vec<StopBlocker> = topics.flat_map(|topic| topic_blockers(report, topic, broker.id)).collect();

@@ -39,8 +39,8 @@ pub(crate) fn client_topics(report: &ClusterReport) -> String {
 
 /// Returns the findings that matter to somebody who asks about `subject`, the worst first.
 ///
-/// A topic also gets the findings about the brokers that have its replicas, and about the groups that are behind in it. A
-/// group gets those about the topics that it reads, and about the topic in which it is stored.
+/// A topic also gets the findings about the brokers that have its replicas, and about the groups that are behind in it.
+/// A group gets those about the topics that it reads, and about the topic in which it is stored.
 pub fn about<'a>(findings: &'a [Finding], subject: &Subject, report: &ClusterReport) -> Vec<&'a Finding> {
     let (topics, brokers) = match subject {
         Subject::Cluster => return findings.iter().collect(),
@@ -67,7 +67,9 @@ pub fn about<'a>(findings: &'a [Finding], subject: &Subject, report: &ClusterRep
             it => it == subject,
         };
         // The trouble of another group on the same topic does not affect this one.
-        let is_about_other_group = matches!((subject, finding.subjects.first()), (Subject::Group(asked), Some(Subject::Group(other))) if asked != other);
+        let is_about_other_group = matches!(
+            (subject, finding.subjects.first()), (Subject::Group(asked), Some(Subject::Group(other))) if asked != other
+        );
         !is_about_other_group && (is_about_related || finding.subjects.iter().any(is_about))
     };
     findings.iter().filter(matters).collect()
@@ -93,8 +95,8 @@ fn topics_of(group: &GroupId, report: &ClusterReport) -> BTreeSet<TopicName> {
     names.chain(TopicName::new(GROUPS_TOPIC)).collect()
 }
 
-/// Shortens a list that people read: merges findings with one cause, and keeps the first ones of each kind. The last one
-/// of a kind counts those that are left out.
+/// Shortens a list that people read: merges findings with one cause, and keeps the first ones of each kind. The last
+/// one of a kind counts those that are left out.
 ///
 /// Call it after [`about`], so that nobody is shown another subject's finding instead of their own.
 pub fn condense<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Vec<Finding> {

@@ -8,20 +8,21 @@ use highwater_diagnostics::{FINDING_KINDS, Severity};
 const HEADER: &str = "\
 # Findings
 
-A finding says what is wrong with a cluster, since when, what that means for clients, and what to do. `highwater explain` shows all
-findings, the worst first. `highwater explain TOPIC`, `highwater explain group NAME` and `highwater explain broker ID` show those that
-matter to a topic, a group or a broker.
+A finding says what is wrong with a cluster, since when, what that means for clients, and what to do.
+`highwater explain` shows all findings, the worst first. `highwater explain TOPIC`, `highwater explain group NAME` and
+`highwater explain broker ID` show those that matter to a topic, a group or a broker.
 
-Each finding has a code, which never changes. Scripts can rely on it. This page lists all codes. It is made from the table in
-`crates/diagnostics/src/kinds.rs`; do not edit it.
+Each finding has a code, which never changes. Scripts can rely on it. This page lists all codes. It is made from the
+table in `crates/diagnostics/src/kinds.rs`; do not edit it.
 
 - A symptom is a finding even if its cause is not known, and the finding says so.
-- If clients notice a problem, the finding says what they notice, and names the cause. The cause has no finding of its own then. For
-  example, a dead broker is a part of `writes_rejected`, and not also a `broker_down`.
-- Findings with one cause, such as two dead brokers, are listed as one. It has the code of the worst, and names the other effects.
-  `highwater explain TOPIC` shows the topic's own finding, and the metric `highwater_findings` counts each under its own code.
-- A kind of problem has a few findings at most. The last one counts all other topics or brokers with the same problem. Each group
-  and each rejected client has its own finding, and a list shows 20 of a kind.
+- If clients notice a problem, the finding says what they notice, and names the cause. The cause has no finding of its
+  own then. For example, a dead broker is a part of `writes_rejected`, and not also a `broker_down`.
+- Findings with one cause, such as two dead brokers, are listed as one. It has the code of the worst, and names the
+  other effects. `highwater explain TOPIC` shows the topic's own finding, and the metric `highwater_findings` counts
+  each under its own code.
+- A kind of problem has a few findings at most. The last one counts all other topics or brokers with the same problem.
+  Each group and each rejected client has its own finding, and a list shows 20 of a kind.
 - Times are in UTC. Estimates say \"about\".
 ";
 

@@ -12,7 +12,8 @@ const CLIENTS_MAX: usize = 1_024;
 /// Limits how many operations run concurrently, in total and for each client. `K` identifies a client.
 ///
 /// Example: each address has one permit, and a program at 10.0.0.9 tries 10,000 passwords concurrently. Only one of its
-/// attempts at a time is in the queue that all addresses share. So a client at 10.0.0.1 gets its turn within milliseconds.
+/// attempts at a time is in the queue that all addresses share. So a client at 10.0.0.1 gets its turn within
+/// milliseconds.
 pub struct FairLimiter<K> {
     all: Arc<Semaphore>,
     per_client: usize,

@@ -49,8 +49,8 @@ impl LogLimiter {
     }
 }
 
-/// Limits log lines for each of many keys, such as the names of users. A client that makes up names can fill neither the
-/// log nor the memory: once there are too many keys, all further ones share one limit.
+/// Limits log lines for each of many keys, such as the names of users. A client that makes up names can fill neither
+/// the log nor the memory: once there are too many keys, all further ones share one limit.
 #[derive(Debug)]
 pub struct KeyedLogLimiter {
     every: Duration,
@@ -67,8 +67,8 @@ impl KeyedLogLimiter {
         Self { every, keys_max, by_key: Mutex::default(), others: LogLimiter::every(every) }
     }
 
-    /// Returns `None` if the line must not be logged. Otherwise returns how many lines with the same limit were held back
-    /// since the last one.
+    /// Returns `None` if the line must not be logged. Otherwise returns how many lines with the same limit were held
+    /// back since the last one.
     pub fn admit(&self, key: &impl Hash) -> Option<u64> {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);

@@ -78,8 +78,8 @@ impl Peer {
         Self { address: Some(address.to_canonical()), certificate: Arc::default() }
     }
 
-    /// Returns the names in the peer's certificate. `None` if the peer has shown none. The certificate is known once the
-    /// first byte was read from the connection, because the handshake ends before.
+    /// Returns the names in the peer's certificate. `None` if the peer has shown none. The certificate is known once
+    /// the first byte was read from the connection, because the handshake ends before.
     pub fn certificate(&self) -> Option<&CertificateNames> {
         self.certificate.get()
     }
@@ -203,8 +203,8 @@ impl Listener for TcpListener {
     }
     async fn accept(&mut self) -> io::Result<BoxedIo> {
         let (stream, peer) = self.0.accept().await?;
-        // On macOS this fails if the peer has reset the connection already. The first read reports that, whereas an error
-        // here would pause the listener.
+        // On macOS this fails if the peer has reset the connection already. The first read reports that, whereas an
+        // error here would pause the listener.
         let _ = stream.set_nodelay(true);
         Ok(BoxedIo::new(stream).from_peer(Peer::at(peer.ip())))
     }

@@ -3,8 +3,8 @@
 //! The gateway reads, joins groups and commits on behalf of its client, so the brokers' request layer decides. It also
 //! checks a call itself, before the call takes a slot, and while a stream is idle or has records in its buffer.
 //!
-//! Without a publisher id it publishes as a node, because one batch has the records of several clients. So it checks each
-//! publish request. It charges its clients' quotas for the bytes of their messages.
+//! Without a publisher id it publishes as a node, because one batch has the records of several clients. So it checks
+//! each publish request. It charges its clients' quotas for the bytes of their messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,8 @@ pub struct ClientControl {
     pub auto_create: Arc<AutoCreate>,
 }
 
-/// Returns the creation of a topic on behalf of a client. `None`: the topic exists, or topics are not created automatically.
+/// Returns the creation of a topic on behalf of a client. `None`: the topic exists, or topics are not created
+/// automatically.
 pub type AutoCreate = dyn Fn(&ClientIdentity, &str) -> Option<BoxFuture<'static, ()>> + Send + Sync;
 
 /// The client that has sent a call.

@@ -49,8 +49,8 @@ pub struct Gateway {
 
 impl Gateway {
     /// Creates the service. `bootstrap` is the address of a broker, preferably of the one that this runs in. The
-    /// gateway connects to it with the first call, as a node that acts for its clients. Once `ending` is cancelled, calls
-    /// are rejected and streams end with UNAVAILABLE, so that clients go to another broker.
+    /// gateway connects to it with the first call, as a node that acts for its clients. Once `ending` is cancelled,
+    /// calls are rejected and streams end with UNAVAILABLE, so that clients go to another broker.
     pub fn new(
         bootstrap: String,
         control: ClientControl,

@@ -49,8 +49,8 @@ use stored::{SequenceCheck, StoredRange, check_sequence, digest};
 const ID_MAX: usize = 200;
 /// The time without a request after which a session is closed. The publisher's next request opens a new one.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
-/// A broker that dies during a request leaves its transaction open. Readers of committed records then wait for this long,
-/// unless the publisher sends another request.
+/// A broker that dies during a request leaves its transaction open. Readers of committed records then wait for this
+/// long, unless the publisher sends another request.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The partition for which the sequence number is committed.
 const SEQUENCE_PARTITION: PartitionId = PartitionId::new(0);
@@ -354,7 +354,8 @@ impl PublisherSession {
             let message = format!("topic {topic:?} was deleted while the request was being stored");
             return Err(StoreFailure::Aborted(v1::Error::new(ErrorCode::UnknownTopic, message)));
         }
-        // Even a fenced commit may have succeeded. A retry here would report a duplicate for the client's first attempt.
+        // Even a fenced commit may have succeeded. A retry here would report a duplicate for the client's first
+        // attempt.
         transaction.commit().await.map_err(|error| StoreFailure::Unknown(error.into_error()))?;
         self.stored = Some(stored);
         Ok(positions)

@@ -21,7 +21,8 @@ use crate::state::CallSlot;
 /// Responses that may wait for the client, besides those that HTTP/2 buffers.
 const RESPONSES_AHEAD: usize = 1;
 
-/// A stream that reads sends a response this often. Clients and proxies can then tell an idle topic from a frozen broker.
+/// A stream that reads sends a response this often. Clients and proxies can then tell an idle topic from a frozen
+/// broker.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The state that both sides of a stream share.

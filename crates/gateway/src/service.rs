@@ -194,7 +194,9 @@ async fn accept_requests(
             () = taken.closed() => return,
             () = async { sleep_until(deadline).await }, if !responses.has_slot() => {
                 let principal = &caller.identity().principal;
-                let message = format!("{principal} may write to no topic, and sent no authorized request within {timeout:?}");
+                let message = format!(
+                    "{principal} may write to no topic, and sent no authorized request within {timeout:?}"
+                );
                 state.log_rejection(&caller, &message);
                 Err(status(v1::Error::new(ErrorCode::TopicNotAuthorized, message)))
             }

@@ -106,7 +106,8 @@ impl GatewayState {
         Ok(client.reading_within(self.read_memory.share(caller.share_owner())))
     }
 
-    /// Returns the client that may do everything. It connects with the first call. If that fails, the next call tries again.
+    /// Returns the client that may do everything. It connects with the first call. If that fails, the next call tries
+    /// again.
     pub async fn node_client(&self) -> Result<&Client, v1::Error> {
         let connect = || {
             let client = Client::builder().bootstrap([&self.bootstrap]).env(self.env.clone());

@@ -90,8 +90,8 @@ fn check_broker(report: &ClusterReport, image: &ClusterImage, broker: &BrokerSta
     }
 }
 
-/// Returns the status of a broker. One that does not respond counts as unreachable, although the metadata may still list
-/// it as unfenced. That is so for a moment after its failure, and for as long as there is no quorum.
+/// Returns the status of a broker. One that does not respond counts as unreachable, although the metadata may still
+/// list it as unfenced. That is so for a moment after its failure, and for as long as there is no quorum.
 pub(super) fn status_in(report: &ClusterReport, broker: &BrokerState) -> BrokerStatus {
     match status_by_metadata(broker) {
         BrokerStatus::Stopped => BrokerStatus::Stopped,

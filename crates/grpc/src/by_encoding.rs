@@ -1,5 +1,5 @@
-//! Gives compressed requests a lower size limit than others. tonic has one limit for both, which a few kilobytes of gzip
-//! can reach.
+//! Gives compressed requests a lower size limit than others. tonic has one limit for both, which a few kilobytes of
+//! gzip can reach.
 
 use std::task::{Context, Poll};
 

@@ -182,7 +182,8 @@ impl FetchSession {
             token = self.deadlines.next() => Event::Expired(token),
             // The channel is never closed, because the session has a sender itself.
             Some(token) = self.ready.recv(), if may_read => Event::Ready(token),
-            () = self.quota_pause.wait_until_over(&self.data, &self.caller), if self.quota_pause.is_on() => Event::QuotaPauseOver,
+            () = self.quota_pause.wait_until_over(&self.data, &self.caller),
+                if self.quota_pause.is_on() => Event::QuotaPauseOver,
             () = self.data.stopping.cancelled(), if is_open => Event::Stopping,
             message = async { match inbound {
                 Some(inbound) => inbound.message().await,

@@ -1,7 +1,7 @@
 //! Finds out who sends a gRPC call, before the call reaches its service.
 //!
-//! Each call has a [`Session`]. Once that ends, the service gets no further bytes of the request, whatever the client does
-//! with the response. The response ends, too. The client then opens another stream, and authenticates again.
+//! Each call has a [`Session`]. Once that ends, the service gets no further bytes of the request, whatever the client
+//! does with the response. The response ends, too. The client then opens another stream, and authenticates again.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -153,7 +153,8 @@ impl ProduceSession {
                 Some(permit) => permit.await,
                 None => std::future::pending().await,
             } } => Event::Permit(permit),
-            () = self.quota_pause.wait_until_over(&self.data, &self.caller), if self.quota_pause.is_on() => Event::QuotaPauseOver,
+            () = self.quota_pause.wait_until_over(&self.data, &self.caller),
+                if self.quota_pause.is_on() => Event::QuotaPauseOver,
             message = async { match inbound {
                 Some(inbound) => inbound.message().await,
                 None => std::future::pending().await,

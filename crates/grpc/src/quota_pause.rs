@@ -42,8 +42,8 @@ impl QuotaPause {
         self.until.is_some()
     }
 
-    /// Waits until the stream may be read again. Returns immediately if it may be read now. The future can be dropped at any
-    /// time.
+    /// Waits until the stream may be read again. Returns immediately if it may be read now. The future can be dropped
+    /// at any time.
     pub(super) async fn wait_until_over(&mut self, data: &DataContext, caller: &Caller) {
         while let Some(until) = self.until {
             tokio::time::sleep_until(until).await;

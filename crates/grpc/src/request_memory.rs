@@ -5,8 +5,9 @@
 //!
 //! - Each connection has an allowance of [`ALLOWANCE_BYTES`]. So ordinary requests take no lock, and never wait for
 //!   other connections.
-//! - A message that does not fit takes a share of a [`Budget`](highwater_transport::Budget), which grows as the message arrives.
-//!   Its stream waits while the budget has no room. The connection is closed if it sends too slowly while others wait.
+//! - A message that does not fit takes a share of a [`Budget`](highwater_transport::Budget), which grows as the message
+//!   arrives. Its stream waits while the budget has no room. The connection is closed if it sends too slowly while
+//!   others wait.
 //!
 //! **No deadlock**
 //! - One message at a time may exceed the budget, so half-received messages do not wait for each other.

@@ -28,7 +28,8 @@ use super::request_time::RequestTimeLayer;
 const FRAME_BYTES_MAX: u32 = 1 << 20;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 
-/// Serves `clients` to clients and `nodes` to other nodes, until `stop` is cancelled. Returns the tasks of both servers.
+/// Serves `clients` to clients and `nodes` to other nodes, until `stop` is cancelled. Returns the tasks of both
+/// servers.
 pub fn start_servers(
     connections: GrpcConnections,
     clients: Routes,

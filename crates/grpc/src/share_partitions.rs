@@ -1,4 +1,5 @@
-//! The SharePartitions service, by which the leaders of partitions and the coordinators of share groups call each other.
+//! The SharePartitions service, by which the leaders of partitions and the coordinators of share groups call each
+//! other.
 
 use highwater_broker::share::NodeCalls;
 use highwater_proto::internal::share_partitions_server::SharePartitions;

@@ -4,10 +4,10 @@
 //! - Requests are applied in the order of their arrival. A fetch that waits holds up no acknowledgement, and each
 //!   response is sent as soon as it is known.
 //! - Memory is limited: one fetch is open at a time, and no request is read while `limits.fetch_stream_requests_max`
-//!   wait for their confirmation. The task that sends the responses also reads the requests. So nothing more is read from
-//!   a client that does not read.
-//! - However the session ends, acknowledgements that were applied still get their responses. The response to `close`, or
-//!   the error, comes after them.
+//!   wait for their confirmation. The task that sends the responses also reads the requests. So nothing more is read
+//!   from a client that does not read.
+//! - However the session ends, acknowledgements that were applied still get their responses. The response to `close`,
+//!   or the error, comes after them.
 
 use std::sync::Arc;
 use std::time::Duration;

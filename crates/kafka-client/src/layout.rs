@@ -5,14 +5,14 @@
 //! GB (T47). So the broker describes the fields of each request in a [`Layout`], and the client those of each response.
 //! A message is only decoded if its bytes match.
 //!
-//! **Invariant**: a message that passed the check has all array elements and tagged fields that it states. A request has
-//! at most [`ELEMENTS_MAX`] of them. No string is longer than [`TEXT_BYTES_MAX`].
+//! **Invariant**: a message that passed the check has all array elements and tagged fields that it states. A request
+//! has at most [`ELEMENTS_MAX`] of them. No string is longer than [`TEXT_BYTES_MAX`].
 
 /// The largest number of array elements and tagged fields in one request. A decoded element takes far more memory than
 /// its bytes in the request.
 pub const ELEMENTS_MAX: usize = 50_000;
-/// The longest string. Flexible versions can encode longer ones, but Kafka rejects them too. An error message that quotes
-/// a string takes up to twenty times its size.
+/// The longest string. Flexible versions can encode longer ones, but Kafka rejects them too. An error message that
+/// quotes a string takes up to twenty times its size.
 pub const TEXT_BYTES_MAX: usize = i16::MAX as usize;
 
 /// The type of a field.

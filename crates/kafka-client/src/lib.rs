@@ -7,8 +7,8 @@
 //! - A [`Cluster`] keeps one connection to each broker, and looks up [`Metadata`] and coordinators.
 //! - [`layout`] checks the lengths in a message before the message is decoded. [`APIS`] has the layouts of responses.
 //!
-//! All sockets come from the network of a [`highwater_env::Env`], so the client also runs in a simulation. For TLS, give
-//! it an environment whose network is `highwater_tls::TlsNet::client`.
+//! All sockets come from the network of a [`highwater_env::Env`], so the client also runs in a simulation. For TLS,
+//! give it an environment whose network is `highwater_tls::TlsNet::client`.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![warn(missing_docs)]
 

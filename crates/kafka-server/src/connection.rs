@@ -389,8 +389,8 @@ impl Connection {
         }
     }
 
-    /// Protects the connection from eviction, if its client has authenticated or need not. Call it only after a request.
-    /// Fails if the user has its share of all connections.
+    /// Protects the connection from eviction, if its client has authenticated or need not. Call it only after a
+    /// request. Fails if the user has its share of all connections.
     fn note_authentication(&mut self) -> Result<(), ConnectionError> {
         if self.unauthenticated.is_some()
             && let Some(user) = self.client.login.principal()

@@ -21,9 +21,10 @@ pub(crate) struct HeldHeartbeats {
 
 /// An upper bound of the time that a response and the next request spend in the network.
 ///
-/// A client sends its first request only after the response to ApiVersions, and a heartbeat only after the response to the one
-/// before it. So each such pause is at least a round trip, also through a proxy. The first one is usually close to the truth.
-/// The others can be long: an application may subscribe long after it has connected, and acknowledges only when it polls.
+/// A client sends its first request only after the response to ApiVersions, and a heartbeat only after the response to
+/// the one before it. So each such pause is at least a round trip, also through a proxy. The first one is usually close
+/// to the truth. The others can be long: an application may subscribe long after it has connected, and acknowledges
+/// only when it polls.
 struct RoundTrip {
     pause_began: Instant,
     shortest_pause: Duration,

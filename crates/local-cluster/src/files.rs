@@ -94,8 +94,8 @@ impl ClusterLayout {
         Ok(layout)
     }
 
-    /// Gives each broker a port for its console, if `config` asks for consoles. Nobody has stored the ports of an earlier
-    /// run, so others can take the place of those that are in use by now.
+    /// Gives each broker a port for its console, if `config` asks for consoles. Nobody has stored the ports of an
+    /// earlier run, so others can take the place of those that are in use by now.
     fn choose_console_ports(&mut self, config: &LocalClusterConfig) -> Result<(), ClusterError> {
         self.consoles.clear();
         let is_set_by_caller = config.settings.iter().any(|(name, _)| name == CONSOLE_SETTING);

@@ -1,19 +1,19 @@
-//! Decides when the cluster balances itself, and what changes next. The module [`balance`](crate::balance) has the duties
-//! of balancing.
+//! Decides when the cluster balances itself, and what changes next. The module [`balance`](crate::balance) has the
+//! duties of balancing.
 //!
 //! The moves are gentle. They begin only while the cluster is healthy, and few partitions move at a time. Numbers of
-//! replicas are evened out only if that is worth it: two brokers between which replicas can move differ by at least two,
-//! and by more than a tenth.
+//! replicas are evened out only if that is worth it: two brokers between which replicas can move differ by at least
+//! two, and by more than a tenth.
 //!
-//! **Example**: brokers 1, 2 and 3 have 9 replicas each, and broker 4 joins. Once it was unfenced for 10 s, a plan moves
-//! 6 replicas to it. 5 partitions begin to move, and the last one follows when one of them has ended. After that, the
-//! brokers have 7, 7, 7 and 6 replicas. Nothing moves if a single partition is created later.
+//! **Example**: brokers 1, 2 and 3 have 9 replicas each, and broker 4 joins. Once it was unfenced for 10 s, a plan
+//! moves 6 replicas to it. 5 partitions begin to move, and the last one follows when one of them has ended. After that,
+//! the brokers have 7, 7, 7 and 6 replicas. Nothing moves if a single partition is created later.
 //!
 //! **The cluster comes to rest**: a plan names each partition once, and makes the replicas as even as racks and disks
 //! allow. Several plans can follow each other: a plan has [`PLAN_STEPS_MAX`] changes at most, and the moves may make
 //! room on a disk that had none. A partition that has moved does not move again for the sake of even numbers before the
-//! cluster has come to rest. A plan is replaced before its end if brokers join or leave, if another disk becomes too full,
-//! or if another controller becomes active.
+//! cluster has come to rest. A plan is replaced before its end if brokers join or leave, if another disk becomes too
+//! full, or if another controller becomes active.
 //!
 //! **If somebody cancels moves**, no others begin for an hour, unless another controller becomes active. Otherwise the
 //! next plan would begin them again immediately. A move that is reversed within seconds counts as cancelled. A move to
@@ -42,7 +42,8 @@ const PLAN_STEPS_MAX: usize = 256;
 const PAUSE_MS: u64 = 60 * 60 * 1000;
 /// Time that a broker has to state its disks before this counts as an obstacle.
 const STATEMENT_MS: u64 = 60 * 1000;
-/// Traffic counts in a plan only if no partition got another leader in this time. The new leader has to measure it first.
+/// Traffic counts in a plan only if no partition got another leader in this time. The new leader has to measure it
+/// first.
 const TRAFFIC_SETTLE_MS: u64 = 5 * 60 * 1000;
 /// While leaders change, the interval at which a cluster at rest looks at the traffic again.
 const LOOK_AGAIN_MS: u64 = 60 * 1000;
@@ -124,16 +125,16 @@ struct Rest {
 }
 
 impl Rest {
-    /// Returns whether nothing has to be planned yet. A plan takes long with very many partitions. So there is some time
-    /// between two plans, even if the metadata changes all the time.
+    /// Returns whether nothing has to be planned yet. A plan takes long with very many partitions. So there is some
+    /// time between two plans, even if the metadata changes all the time.
     fn lasts(&self, known: Known, now: TimestampMs, settle_ms: u64) -> bool {
         let has_news = known != self.known || (self.looks_again && !is_within(LOOK_AGAIN_MS, self.since, now));
         is_within(settle_ms, self.since, now) || !has_news
     }
 }
 
-/// Returns whether less than `ms` lies between two times. The clock of an earlier controller may have been ahead, so `at`
-/// can be later than `now`.
+/// Returns whether less than `ms` lies between two times. The clock of an earlier controller may have been ahead, so
+/// `at` can be later than `now`.
 fn is_within(ms: u64, at: TimestampMs, now: TimestampMs) -> bool {
     now.get().abs_diff(at.get()) < ms
 }
@@ -195,8 +196,8 @@ impl AutoBalancer {
         self.obstacle.as_ref()
     }
 
-    /// Notes which brokers take part. Drops the plan if there are other ones than before, or if one more has a disk that is
-    /// too full.
+    /// Notes which brokers take part. Drops the plan if there are other ones than before, or if one more has a disk
+    /// that is too full.
     fn note_brokers(&mut self, image: &ClusterImage, disks: &ClusterDisks) {
         let online = image.brokers.values().filter(|broker| broker.takes_load());
         let brokers: BTreeSet<BrokerId> = online.map(|broker| broker.id).collect();
@@ -280,7 +281,8 @@ impl AutoBalancer {
     }
 }
 
-/// Returns the moves that can't end, because the disk of a new replica is full. They go back to the replicas from before.
+/// Returns the moves that can't end, because the disk of a new replica is full. They go back to the replicas from
+/// before.
 ///
 /// Without this, they would be in the way of all others forever, also of those that make space on that disk.
 fn moves_without_space(image: &ClusterImage, disks: &ClusterDisks) -> Vec<BalanceMove> {

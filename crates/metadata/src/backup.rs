@@ -1,4 +1,5 @@
-//! The metadata about backups, and about topics that were restored from them. `docs/internals/backup.md` has the design.
+//! The metadata about backups, and about topics that were restored from them. `docs/internals/backup.md` has the
+//! design.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,16 +26,16 @@ pub struct Backups {
 
 /// A catalog that a broker of this cluster is about to write, or has written.
 ///
-/// A clone from disk snapshots has the cluster's id and generation, but registers its catalogs in its own metadata. So each
-/// of the two finds catalogs in the bucket that are later than its last registration.
+/// A clone from disk snapshots has the cluster's id and generation, but registers its catalogs in its own metadata. So
+/// each of the two finds catalogs in the bucket that are later than its last registration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogRegistration {
     /// The restores of the metadata so far. After one more, later catalogs may be those of the lost history.
     pub restorations: u32,
     pub number: u64,
     pub written_at: TimestampMs,
-    /// The key of the last catalog that another cluster has written under this cluster's name. No broker deletes objects
-    /// until an operator clears it.
+    /// The key of the last catalog that another cluster has written under this cluster's name. No broker deletes
+    /// objects until an operator clears it.
     pub foreign: Option<String>,
     /// The time up to which another cluster may have uploaded into this cluster's directories. `None`: none ever has.
     pub shared_until: Option<TimestampMs>,
@@ -46,7 +47,8 @@ pub struct TopicOrigin {
     /// The id of the topic in the catalog.
     pub source: TopicId,
     pub partitions: Vec<RestoredPartition>,
-    /// The snapshots that partitions still depend on. Such a partition serves nothing before it has all of its snapshot.
+    /// The snapshots that partitions still depend on. Such a partition serves nothing before it has all of its
+    /// snapshot.
     pub snapshots: BTreeMap<PartitionId, TierObject>,
     /// The directories that the topic has taken over. Empty if it only reads the objects of its source.
     pub inherited: Vec<String>,
@@ -93,8 +95,8 @@ pub struct TopicRestore {
     pub source: TopicId,
     pub configs: BTreeMap<String, String>,
     pub replication_factor: u32,
-    /// The records of each partition. The newest object is a snapshot unless `configs` make the topic tiered. The leader
-    /// epoch is the latest one that the source is known to have had.
+    /// The records of each partition. The newest object is a snapshot unless `configs` make the topic tiered. The
+    /// leader epoch is the latest one that the source is known to have had.
     pub partitions: Vec<TierState>,
     /// The directories (`CLUSTER/TOPIC_ID`) to take over.
     pub inherited: Vec<String>,
@@ -142,8 +144,9 @@ impl Backups {
         self.last_catalog.as_ref()?.shared_until
     }
 
-    /// Returns the time at which an operator has last stated that a clone is gone. Uploads from before it that the metadata
-    /// does not name may be the clone's. `None` also while a foreign catalog is known, because this cluster may be the clone.
+    /// Returns the time at which an operator has last stated that a clone is gone. Uploads from before it that the
+    /// metadata does not name may be the clone's. `None` also while a foreign catalog is known, because this cluster
+    /// may be the clone.
     pub fn clone_gone_at(&self) -> Option<TimestampMs> {
         self.shared_until().filter(|_| self.foreign_catalog().is_none())
     }

@@ -12,12 +12,12 @@
 //!
 //! No change breaks a duty that comes before its own. No replica goes to a broker that has a disk which is too full.
 //!
-//! The preferred leader is the first of a partition's replicas. So another order of the replicas is enough to change it,
-//! and no record is copied.
+//! The preferred leader is the first of a partition's replicas. So another order of the replicas is enough to change
+//! it, and no record is copied.
 //!
-//! A plan only says which replicas partitions should have. [`AdminCommand::ReassignPartitions`](crate::Command) moves them.
-//! If replicas are being moved already, a plan counts them where they will be after that. So while the moves of a plan
-//! go on, planning again gives no further moves.
+//! A plan only says which replicas partitions should have. [`AdminCommand::ReassignPartitions`](crate::Command) moves
+//! them. If replicas are being moved already, a plan counts them where they will be after that. So while the moves of a
+//! plan go on, planning again gives no further moves.
 
 mod disk_use;
 mod leaders;
@@ -35,11 +35,11 @@ use crate::image::{BrokerState, ClusterImage};
 use disk_use::DiskUse;
 pub(crate) use traffic::TrafficLimits;
 
-/// To even out numbers of replicas, a broker gets replicas only if it has room for this much more, in percent of its disks,
-/// or if the other broker's disks are as full.
+/// To even out numbers of replicas, a broker gets replicas only if it has room for this much more, in percent of its
+/// disks, or if the other broker's disks are as full.
 ///
-/// **Example**: broker 1 has a small disk. It has given replicas to others until 80 % were in use, so it has few left. If
-/// it got others for the sake of even numbers, it would have to give replicas away again as soon as these grow.
+/// **Example**: broker 1 has a small disk. It has given replicas to others until 80 % were in use, so it has few left.
+/// If it got others for the sake of even numbers, it would have to give replicas away again as soon as these grow.
 const ROOM_MIN: u64 = 5;
 
 /// A partition to which a plan gives other replicas, or another preferred leader.
@@ -107,8 +107,8 @@ fn stuck_new_replicas(image: &ClusterImage, id: TopicPartition, leaving: &BTreeS
 
 /// Plans how to balance the cluster, for example after a broker has joined. Drained brokers keep what they have.
 ///
-/// No partition gets into fewer racks than before. With room on all disks, a new plan is empty once all moves have ended.
-/// Without racks, the numbers of replicas differ by one at most then.
+/// No partition gets into fewer racks than before. With room on all disks, a new plan is empty once all moves have
+/// ended. Without racks, the numbers of replicas differ by one at most then.
 pub fn plan_balance(image: &ClusterImage, disks: &ClusterDisks) -> Vec<PlannedMove> {
     let limits = PlanLimits { steps_max: usize::MAX, only_worthwhile: false, stay: &BTreeSet::new(), traffic: None };
     plan_balance_within(image, disks, &limits)
@@ -127,8 +127,8 @@ pub(crate) struct PlanLimits<'a> {
     pub traffic: Option<TrafficLimits<'a>>,
 }
 
-/// Returns whether two numbers, of replicas or of leaders, differ enough for a change: by at least two, and by more than a
-/// tenth.
+/// Returns whether two numbers, of replicas or of leaders, differ enough for a change: by at least two, and by more
+/// than a tenth.
 fn is_worthwhile(most: usize, fewest: usize) -> bool {
     let difference = most.saturating_sub(fewest);
     difference >= 2 && difference * 10 > most
@@ -145,9 +145,9 @@ pub(crate) fn plan_balance_within(
     let mut evens_load = !limits.only_worthwhile;
     let mut has_changed = false;
     let mut steps = 0;
-    // The loop ends also without a limit. Steps for racks make the number of racks larger that the partitions are in, and
-    // no other step makes it smaller. Steps for disks take bytes from disks that are too full, and no other step adds to
-    // those. Steps for the load make the sum of the squares of the numbers smaller.
+    // The loop ends also without a limit. Steps for racks make the number of racks larger that the partitions are in,
+    // and no other step makes it smaller. Steps for disks take bytes from disks that are too full, and no other step
+    // adds to those. Steps for the load make the sum of the squares of the numbers smaller.
     while steps < limits.steps_max {
         let mut step = planner.next_for_racks(&takers).or_else(|| planner.next_for_disks(&takers));
         if step.is_none() {
@@ -321,8 +321,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns the replicas of a partition after others have taken the places of leaving brokers. Returns `None` if there
-    /// are too few others.
+    /// Returns the replicas of a partition after others have taken the places of leaving brokers. Returns `None` if
+    /// there are too few others.
     ///
     /// If the preferred leader leaves, the replica whose broker is the preferred leader of the fewest partitions takes
     /// that role.
@@ -355,8 +355,8 @@ impl<'a> Planner<'a> {
         Some(replicas)
     }
 
-    /// Chooses a replica that shares its rack with another one, and a broker in a rack that has none. Returns `None` if no
-    /// partition can get into more racks.
+    /// Chooses a replica that shares its rack with another one, and a broker in a rack that has none. Returns `None` if
+    /// no partition can get into more racks.
     ///
     /// Racks count only once all brokers have one. **Example**: six brokers without racks get the setting one after the
     /// other. When only broker 1 has it, it would be the only one in another rack, and would get a replica of every
@@ -389,8 +389,8 @@ impl<'a> Planner<'a> {
         Some(self.step(index, from, to, MoveReason::Racks))
     }
 
-    /// Chooses a replica that leaves a broker whose disks are too full. Returns `None` if there is no such broker, or if no
-    /// other one can take a replica from it.
+    /// Chooses a replica that leaves a broker whose disks are too full. Returns `None` if there is no such broker, or
+    /// if no other one can take a replica from it.
     ///
     /// To move few bytes, this chooses the largest replica that is not larger than the excess on the disks. If all are
     /// larger, it chooses the smallest one.
@@ -417,12 +417,12 @@ impl<'a> Planner<'a> {
         )
     }
 
-    /// Chooses the next replica to move, from a broker with more replicas to one with fewer. Returns `None` if the replicas
-    /// are spread as evenly as possible.
+    /// Chooses the next replica to move, from a broker with more replicas to one with fewer. Returns `None` if the
+    /// replicas are spread as evenly as possible.
     ///
-    /// Unless `evens_all` is set, the numbers of the two brokers have to [differ enough](is_worthwhile). Brokers between
-    /// which no replica can move do not count. **Example**: broker 4 is alone in its rack, so it has a replica of every
-    /// partition. That is no reason to even out small differences between the other brokers.
+    /// Unless `evens_all` is set, the numbers of the two brokers have to [differ enough](is_worthwhile). Brokers
+    /// between which no replica can move do not count. **Example**: broker 4 is alone in its rack, so it has a replica
+    /// of every partition. That is no reason to even out small differences between the other brokers.
     fn next_for_load(&self, takers: &[BrokerId], stay: &BTreeSet<TopicPartition>, evens_all: bool) -> Option<PlanStep> {
         let mut by_count = takers.to_vec();
         by_count.sort_by_key(|broker| self.replicas.get(*broker));
@@ -472,8 +472,8 @@ impl<'a> Planner<'a> {
         self.has_room(to) && self.disks.has_room(to, self.partitions[index].size, DISK_USE_GOAL)
     }
 
-    /// Returns whether a replica may move: the new broker has none yet and has room for it, and the partition does not get
-    /// into fewer racks.
+    /// Returns whether a replica may move: the new broker has none yet and has room for it, and the partition does not
+    /// get into fewer racks.
     fn can_move(&self, index: usize, from: BrokerId, to: BrokerId) -> bool {
         let Placed { is_moving, replicas, .. } = &self.partitions[index];
         let is_only_one_in_rack =

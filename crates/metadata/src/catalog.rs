@@ -97,8 +97,8 @@ impl Catalog {
         }
     }
 
-    /// Adds from the `previous` catalog the deleted topics that can still be restored, and the groups of the coordinators
-    /// that did not respond.
+    /// Adds from the `previous` catalog the deleted topics that can still be restored, and the groups of the
+    /// coordinators that did not respond.
     pub fn carry_over(&mut self, previous: Self, image: &ClusterImage) {
         self.topics.extend(previous.topics.into_iter().filter_map(|topic| {
             let deleted_at = image.tiers.purges.get(&topic.id).filter(|purge| !purge.is_started)?.deleted_at?;
@@ -139,7 +139,8 @@ impl Catalog {
 
     /// Returns the offsets that groups should have in the topics that `image` has restored under their old names.
     ///
-    /// No offset lies beyond the restored end. Example: a group has committed offset 120, and the bucket has the offsets up to
+    /// No offset lies beyond the restored end. Example: a group has committed offset 120, and the bucket has the
+    /// offsets up to
     /// 100. New records get the offsets from 100 on, and at 120 the group would skip 20 of them.
     pub fn groups_to_restore(&self, image: &ClusterImage) -> Vec<CatalogGroup> {
         let restored = self.topics.iter().filter_map(|topic| {
@@ -238,8 +239,8 @@ impl CatalogTopic {
 }
 
 impl CatalogGroup {
-    /// Returns the offsets by which `current` is ahead of this backup of the group. The group has skipped them, unless it
-    /// began at the backup's offsets.
+    /// Returns the offsets by which `current` is ahead of this backup of the group. The group has skipped them, unless
+    /// it began at the backup's offsets.
     pub fn passed_by(&self, current: &Self) -> Vec<(TopicPartition, std::ops::Range<Offset>)> {
         let current: BTreeMap<_, _> = current.offsets.iter().map(|(tp, offset, _)| (tp, *offset)).collect();
         let passed = self.offsets.iter().filter_map(|(tp, offset, _)| Some((*tp, *offset..*current.get(tp)?)));

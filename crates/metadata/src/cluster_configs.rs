@@ -1,7 +1,7 @@
 //! The [configs of the whole cluster](highwater_types::cluster_config) that are set.
 //!
-//! The controller copies defaults into each topic that does not set them itself. So replicas, clients and backups read a
-//! topic's configs in one place, and a new default passes the same checks as a change of the topic.
+//! The controller copies defaults into each topic that does not set them itself. So replicas, clients and backups read
+//! a topic's configs in one place, and a new default passes the same checks as a change of the topic.
 //!
 //! Example: the cluster has `log.retention.ms=1000`, and a topic sets `segment.ms=5`. The topic's `configs` are then
 //! `retention.ms=1000` and `segment.ms=5`, and its `defaulted` is `retention.ms`.
@@ -90,8 +90,8 @@ impl ClusterConfigs {
         cluster_config::topic_defaults(&self.values)
     }
 
-    /// Adds the built-in default for each config that would otherwise get the cluster's. Configs from a backup need this: a
-    /// shorter default retention of this cluster must not delete the restored records.
+    /// Adds the built-in default for each config that would otherwise get the cluster's. Configs from a backup need
+    /// this: a shorter default retention of this cluster must not delete the restored records.
     pub(crate) fn shield_from_defaults(&self, mut configs: BTreeMap<String, String>) -> BTreeMap<String, String> {
         let defaults = self.topic_defaults();
         for info in TOPIC_CONFIG_KEYS.iter().filter(|info| defaults.contains_key(info.key)) {

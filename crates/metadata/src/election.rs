@@ -232,8 +232,8 @@ impl Replicas<'_> {
     /// 5. the current leader, if it is in sync, although its data is corrupt or offline, unless an unverified replica
     ///    that seems intact is there to be compared with it;
     /// 6. the first active member of the ELR, if no intact replica can return that had every committed record.
-    ///    A log that can't be opened is passed over, unless it is the only replica. Its recovery is still to come, and may
-    ///    find that it lacks records.
+    ///    A log that can't be opened is passed over, unless it is the only replica. Its recovery is still to come, and
+    ///    may find that it lacks records.
     fn elect_copy(&self, isr: Vec<BrokerId>) -> Option<(BrokerId, Vec<BrokerId>)> {
         let current = self.old.leader.filter(|b| isr.contains(b));
         let should_lead = |b: &BrokerId| self.is_usable(*b) && !(self.rules.drained)(*b);

@@ -56,8 +56,8 @@ pub enum CommandError {
     #[error("broker {broker} has broker epoch {current} now, and the request comes from broker epoch {asked}")]
     StaleBrokerEpoch { broker: BrokerId, asked: BrokerEpoch, current: BrokerEpoch },
     #[error(
-        "broker {broker} was removed from the cluster while this process ran; if the broker is still needed, restart it \
-         and run `highwater cluster undrain {broker}`"
+        "broker {broker} was removed from the cluster while this process ran; if the broker is still needed, restart \
+         it and run `highwater cluster undrain {broker}`"
     )]
     BrokerRemoved { broker: BrokerId },
     #[error("the producer ids are exhausted")]

@@ -8,8 +8,8 @@
 //!    Stopped ◄────────────────────────┘                               │
 //! ```
 //!
-//! **Invariant**: each leader epoch of a partition has one [`Writer`]. So the offset at which the epoch of the promotion
-//! starts, the *cut offset*, separates the source's records from those of this cluster's clients.
+//! **Invariant**: each leader epoch of a partition has one [`Writer`]. So the offset at which the epoch of the
+//! promotion starts, the *cut offset*, separates the source's records from those of this cluster's clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -114,7 +114,8 @@ pub struct TopicMirror {
     /// The last records that the source deleted before they were copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missed: Option<MissedRecords>,
-    /// The cut offset of each partition, once its leader has reported it. A log forgets its own once retention has passed it.
+    /// The cut offset of each partition, once its leader has reported it. A log forgets its own once retention has
+    /// passed it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cut_offsets: Vec<Option<Offset>>,
 }
@@ -175,7 +176,8 @@ pub struct SourceTopic {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MirrorCommand {
-    /// Creates the mirror and its first topics. If the mirror [adopts](Mirror::adopts), topics that exist become its own.
+    /// Creates the mirror and its first topics. If the mirror [adopts](Mirror::adopts), topics that exist become its
+    /// own.
     Create {
         mirror: Mirror,
         topics: Vec<SourceTopic>,
@@ -349,8 +351,8 @@ impl ClusterImage {
         id.get() >> 40 == self.next_producer_id.0.get() >> 40
     }
 
-    /// Stops all topics that are not promoted, after a restore of the metadata. The lost history may have promoted them,
-    /// so their fences stay.
+    /// Stops all topics that are not promoted, after a restore of the metadata. The lost history may have promoted
+    /// them, so their fences stay.
     pub(crate) fn stop_mirrored_topics(&mut self) {
         let why = "the cluster's metadata was restored from an older copy, so clients may have written to the topic";
         for topic in self.topics.values_mut() {

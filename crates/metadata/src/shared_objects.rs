@@ -2,9 +2,9 @@
 //!
 //! **Invariant**: a cluster deletes no object that one of its topics reads, over any number of restores.
 //!
-//! Example: topic A is deleted, and restored as B. B is deleted, and restored as C, which reads objects of both. The purge of
-//! A waits for B, also while B is deleted and can still be restored. It then waits until C's retention has passed the
-//! restored records.
+//! Example: topic A is deleted, and restored as B. B is deleted, and restored as C, which reads objects of both. The
+//! purge of A waits for B, also while B is deleted and can still be restored. It then waits until C's retention has
+//! passed the restored records.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -75,8 +75,8 @@ impl ClusterImage {
         self.backups.origins.values().flat_map(|origin| origin.snapshots.values()).any(|snapshot| snapshot.key == key)
     }
 
-    /// Names a topic that needs objects which the pending purge of `purged` would delete, as in "topic orders". The purge
-    /// does not start while there is one.
+    /// Names a topic that needs objects which the pending purge of `purged` would delete, as in "topic orders". The
+    /// purge does not start while there is one.
     pub fn purge_waits_for(&self, purged: TopicId) -> Option<String> {
         let purge = self.tiers.purges.get(&purged).filter(|purge| !purge.is_started)?;
         let readers = self.backups.origins.keys();

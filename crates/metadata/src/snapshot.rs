@@ -1,7 +1,7 @@
 //! Snapshots: an image as JSON, for a controller's disk and for nodes that are far behind.
 //!
-//! A reader ignores the fields of an image that it does not know. It checks the feature level first, because an image of
-//! a higher level may have fields that must not be ignored.
+//! A reader ignores the fields of an image that it does not know. It checks the feature level first, because an image
+//! of a higher level may have fields that must not be ignored.
 
 use highwater_types::FeatureLevel;
 use serde::Deserialize;

@@ -50,8 +50,8 @@ pub struct TierState {
     pub scrub: Option<TierScrub>,
 }
 
-/// The progress of the scrubber in a tier, so that the next leader continues it. A *pass* verifies the objects in the order of
-/// their offsets. No deletion of an object depends on this state.
+/// The progress of the scrubber in a tier, so that the next leader continues it. A *pass* verifies the objects in the
+/// order of their offsets. No deletion of an object depends on this state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TierScrub {
     /// When the latest pass began.
@@ -60,15 +60,17 @@ pub struct TierScrub {
     pub remaining: Option<Range<Offset>>,
     /// When the last pass ended, and no object was left `unreadable`. Before that, when the first pass began.
     pub verified_at: TimestampMs,
-    /// The offsets from the first to the last object that was found missing or corrupt, and is not replaced. Objects in between
-    /// may be intact. A replica whose log starts before the end suspends its local retention, because it may have the last copy.
+    /// The offsets from the first to the last object that was found missing or corrupt, and is not replaced. Objects in
+    /// between may be intact. A replica whose log starts before the end suspends its local retention, because it may
+    /// have the last copy.
     pub lost: Option<Range<Offset>>,
     /// The objects that the scrubber has skipped, and has not verified since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreadable: Option<UnreadableObjects>,
 }
 
-/// Objects that can't be read although the store responds to other calls, for example because they are archived or denied.
+/// Objects that can't be read although the store responds to other calls, for example because they are archived or
+/// denied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnreadableObjects {
     /// The offsets from the first to the last such object. Objects in between may be intact.
@@ -77,8 +79,8 @@ pub struct UnreadableObjects {
     pub error: String,
 }
 
-/// The progress in deleting a tier's expired objects. Leaders look for such objects only while they have not deleted all, so a
-/// restart does not delete what an operator has undeleted.
+/// The progress in deleting a tier's expired objects. Leaders look for such objects only while they have not deleted
+/// all, so a restart does not delete what an operator has undeleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DeletedObjects {
     /// The objects that end at or before this offset were deleted, unless they are kept.
@@ -136,7 +138,8 @@ pub struct TierCommit {
     /// The new [`TierState::scrub`]. `None`: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<TierScrub>,
-    /// Followers whose logs have records of a lost object that the leader lacks. The first one that can lead is elected.
+    /// Followers whose logs have records of a lost object that the leader lacks. The first one that can lead is
+    /// elected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub successors: Vec<BrokerId>,
 }

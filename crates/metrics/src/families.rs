@@ -92,13 +92,15 @@ families! {
         "The longest time for which a partition led here has had records that are not uploaded.";
     TIER_UPLOADS: Counter "highwater_tier_uploads_total" ["result"] "Uploads of objects: done or failed.";
     TIER_UPLOADED_BYTES: Counter "highwater_tier_uploaded_bytes_total" [] "Bytes uploaded to the bucket.";
-    TIER_READ_BYTES: Counter "highwater_tier_read_bytes_total" [] "Bytes of records served from the bucket or its cache.";
+    TIER_READ_BYTES: Counter "highwater_tier_read_bytes_total" [] "Bytes of records served from the bucket or its \
+        cache.";
     TIER_READ_FAILURES: Counter "highwater_tier_read_failures_total" [] "Reads from the bucket that have failed.";
     TIER_DELETED_OBJECTS: Counter "highwater_tier_deleted_objects_total" [] "Objects deleted from the bucket.";
     TIER_CACHE_BYTES: Gauge "highwater_tier_cache_bytes" [] "Memory in use of tier.cache_bytes.";
     TIER_SCRUB_AGE: Gauge "highwater_tier_scrub_age_seconds" []
         "The longest time since the scrubber has completed a pass over the objects of a partition led here.";
-    TIER_SCRUB_BYTES: Counter "highwater_tier_scrub_read_bytes_total" [] "Bytes of objects that the scrubber has verified.";
+    TIER_SCRUB_BYTES: Counter "highwater_tier_scrub_read_bytes_total" [] "Bytes of objects that the scrubber has \
+        verified.";
     TIER_LOST_OBJECTS: Counter "highwater_tier_lost_objects_total" ["result"]
         "Missing or corrupt objects that were found: replaced or unrepaired.";
     BACKUP_FAILURES: Counter "highwater_backup_failures_total" []

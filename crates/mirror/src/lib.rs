@@ -10,8 +10,8 @@
 //! - `promoted`: the leader of a promoted partition aborts the source's open transactions.
 //! - `source_ends`: a leader that does not fetch watches the source's offsets, and follows its deletions.
 //!
-//! `requests` has the commands, `verify` compares both clusters, `source` has all calls to the source, and `nodes` those
-//! to other brokers.
+//! `requests` has the commands, `verify` compares both clusters, `source` has all calls to the source, and `nodes`
+//! those to other brokers.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod copy;

@@ -33,7 +33,8 @@ pub(crate) enum NodeCall {
     VerifyPartition(TopicPartition),
     /// Does the same for the groups that the broker coordinates.
     VerifyGroups,
-    /// Asks the source again, copies the offsets of these groups once more, and returns the [`MirrorReport`] after that.
+    /// Asks the source again, copies the offsets of these groups once more, and returns the [`MirrorReport`] after
+    /// that.
     Refresh,
     /// After these topics are adopted: deletes the sequence numbers that publishers have stored in them.
     ForgetPublishers(Vec<TopicId>),

@@ -50,8 +50,8 @@ pub(crate) async fn store_cut_offsets(mirror: &RunningMirror) {
     }
 }
 
-/// Aborts the transactions that a fail-over has left open. Each new leader looks for them, because its predecessor may not
-/// have got to it. This goes on after the mirror is deleted.
+/// Aborts the transactions that a fail-over has left open. Each new leader looks for them, because its predecessor may
+/// not have got to it. This goes on after the mirror is deleted.
 pub(crate) async fn abort_transactions(broker: Arc<Broker>) {
     let partitions = &broker.api.partitions;
     let mut images = partitions.images();

@@ -82,7 +82,8 @@ impl Broker {
 }
 
 impl MirrorService {
-    /// Starts the mirrors of a broker that has joined its cluster, and connects them to `link`. They run until `tasks` stop.
+    /// Starts the mirrors of a broker that has joined its cluster, and connects them to `link`. They run until `tasks`
+    /// stop.
     pub fn start(
         api: BrokerApi,
         coordinators: Arc<Coordinators>,

@@ -1,8 +1,8 @@
 //! Asks the source for the offsets of the partitions for which no fetch reports them.
 //!
-//! A partition that is paused or stopped then shows what a fail-over would lose. A promoted one shows whether the source has
-//! records that this cluster will never get. A paused one also deletes what the source has deleted, because a full disk
-//! may be the reason for its pause.
+//! A partition that is paused or stopped then shows what a fail-over would lose. A promoted one shows whether the
+//! source has records that this cluster will never get. A paused one also deletes what the source has deleted, because
+//! a full disk may be the reason for its pause.
 
 use std::sync::Arc;
 

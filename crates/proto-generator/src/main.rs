@@ -59,8 +59,8 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Makes unary calls use `unary.rs` of `crates/proto`, and the other calls of servers its `RequestCodec`. tonic has no option
-/// for that. If a new version generates other text, the compiler reports `unary.rs` as unused.
+/// Makes unary calls use `unary.rs` of `crates/proto`, and the other calls of servers its `RequestCodec`. tonic has no
+/// option for that. If a new version generates other text, the compiler reports `unary.rs` as unused.
 fn replace_codecs(generated: &str) -> String {
     // Each call creates its codec first.
     const CODEC: &str = "tonic_prost::ProstCodec::default()";

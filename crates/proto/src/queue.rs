@@ -30,7 +30,8 @@ pub fn queue_partition(tp: TopicPartition, status: QueueStatus) -> v1::QueuePart
     }
 }
 
-/// Returns the status that a message has. Of the oldest records, it leaves out those whose state this build does not know.
+/// Returns the status that a message has. Of the oldest records, it leaves out those whose state this build does not
+/// know.
 pub fn queue_status(partition: v1::QueuePartition) -> QueueStatus {
     let key_queue = (Offset::new(partition.longest_key_queue_offset), partition.longest_key_queue_records);
     QueueStatus {

@@ -14,8 +14,8 @@ pub fn encode(relay: Relay, client: &ClientIdentity) -> HeaderValue {
     HeaderValue::from_bytes(value.as_encoded_bytes()).expect("base64 is valid in a header")
 }
 
-/// Returns the service and its client, if `headers` has [`HEADER`]. A malformed value stands for an anonymous client, so
-/// that it never gets the permissions of the node.
+/// Returns the service and its client, if `headers` has [`HEADER`]. A malformed value stands for an anonymous client,
+/// so that it never gets the permissions of the node.
 pub fn decode(headers: &HeaderMap) -> Option<(Relay, ClientIdentity)> {
     let metadata = MetadataMap::from_headers(with_header(headers.get(HEADER)?.clone()));
     let bytes = metadata.get_bin(HEADER).and_then(|value| value.to_bytes().ok());

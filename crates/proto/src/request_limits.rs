@@ -3,8 +3,8 @@
 //! A limit in bytes does not do that. An empty list element takes 2 bytes in a message and about 100 in memory, so a
 //! request of 60 MiB would take gigabytes. So the elements are counted before anything is allocated for them (T47).
 //!
-//! **Invariant**: each decoder of requests demands [`RequestMessage`], and calls [`check_request`] first. The decoders are
-//! [`RequestCodec`], [`Inbound`](crate::Inbound), and that of the generated unary calls.
+//! **Invariant**: each decoder of requests demands [`RequestMessage`], and calls [`check_request`] first. The decoders
+//! are [`RequestCodec`], [`Inbound`](crate::Inbound), and that of the generated unary calls.
 
 use std::marker::PhantomData;
 

@@ -1,4 +1,5 @@
-//! Passes all unary calls through tonic with one pair of message types. `proto-generator` makes the generated code use this.
+//! Passes all unary calls through tonic with one pair of message types. `proto-generator` makes the generated code use
+//! this.
 //!
 //! tonic's framing, streams and bodies are generic over the messages. They would be compiled again for each of over a
 //! hundred calls, in each crate that makes the call. The price is a few small allocations for each call.

@@ -52,7 +52,8 @@ pub struct Redrive {
     pub skips_missing: bool,
     /// Changes nothing. The report then does not know of originals that compaction has removed.
     pub is_dry_run: bool,
-    /// The longest wait for the end of another redrive, for the next dead letter, and for the acknowledgement of a republished one.
+    /// The longest wait for the end of another redrive, for the next dead letter, and for the acknowledgement of a
+    /// republished one.
     pub timeout: Duration,
 }
 

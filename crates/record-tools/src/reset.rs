@@ -94,7 +94,8 @@ pub async fn plan_queue_reset(
 ) -> Result<Vec<PlannedReset>, ResetError> {
     let of_topic = current.iter().filter(|partition| partition.topic.as_str() == topic);
     let starts = of_topic.map(|partition| (partition.partition, partition.status.start_offset)).collect();
-    // For a queue with `read_committed`, the end is before open transactions. The user may not be allowed to see that config.
+    // For a queue with `read_committed`, the end is before open transactions. The user may not be allowed to see that
+    // config.
     let configs = match admin.describe_group_configs(group).await {
         Err(error) if error.code == highwater_client::ErrorCode::GroupNotAuthorized => Vec::new(),
         described => described?,

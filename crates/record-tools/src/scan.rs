@@ -57,8 +57,8 @@ pub enum Order {
 pub struct ScanLimits {
     /// The number of records that are wanted.
     pub records_max: usize,
-    /// About the largest number of bytes that are read, including those of records that do not match. It also limits the
-    /// memory of the records that are returned, unless there is only one.
+    /// About the largest number of bytes that are read, including those of records that do not match. It also limits
+    /// the memory of the records that are returned, unless there is only one.
     pub bytes_max: u64,
     /// The timeout. `None`: there is none.
     pub time_max: Option<Duration>,
@@ -364,8 +364,8 @@ mod tests {
         }
     }
 
-    /// Reads `ranges` of `logs`. Returns the partition and the offset of each record, the offsets that are left, and the
-    /// number of records that were read.
+    /// Reads `ranges` of `logs`. Returns the partition and the offset of each record, the offsets that are left, and
+    /// the number of records that were read.
     fn merge(
         logs: &Logs,
         ranges: BTreeMap<NamedPartition, OffsetRange>,

@@ -6,8 +6,8 @@ use highwater_client::{Offset, StartAt, TimestampMs};
 use highwater_types::{units, utc};
 
 /// The possible positions, for messages.
-pub const START_POSITIONS: &str = "beginning (or earliest), end (or latest), offset:N, a relative time such as -1h, or a timestamp such as \
- 2026-01-31T12:00:00Z";
+pub const START_POSITIONS: &str = "beginning (or earliest), end (or latest), offset:N, a relative time such as -1h, or \
+ a timestamp such as 2026-01-31T12:00:00Z";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartPosition {

@@ -139,8 +139,8 @@ pub fn set_producer(batch: &mut [u8], id: ProducerId, epoch: ProducerEpoch, base
     put_crc(batch);
 }
 
-/// Turns `batch` into one without a producer and outside of any transaction. `batch` must be exactly one batch. Panics if
-/// it is shorter than a header.
+/// Turns `batch` into one without a producer and outside of any transaction. `batch` must be exactly one batch. Panics
+/// if it is shorter than a header.
 pub fn remove_producer(batch: &mut [u8]) {
     let bits = Attributes::without_transaction(i16::from_be_bytes(header::field(batch, at::ATTRIBUTES)));
     header::put(batch, at::ATTRIBUTES, bits.to_be_bytes());

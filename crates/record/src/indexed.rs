@@ -1,7 +1,7 @@
 //! Cuts single records out of a batch, for queues. Their workers get a few records each, of batches that can be large.
 //!
-//! **Invariant**: a cut batch has the header of the original, so its records keep their offsets and timestamps. It looks
-//! like a batch from which compaction has removed the other records.
+//! **Invariant**: a cut batch has the header of the original, so its records keep their offsets and timestamps. It
+//! looks like a batch from which compaction has removed the other records.
 
 use std::ops::Range;
 

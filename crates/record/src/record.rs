@@ -1,7 +1,7 @@
 //! Reads the records of a batch.
 //!
-//! **Invariant**: keys, values and headers are slices of the batch. Only the list of a record's headers is allocated, and
-//! [`HEADERS_MAX`] limits that.
+//! **Invariant**: keys, values and headers are slices of the batch. Only the list of a record's headers is allocated,
+//! and [`HEADERS_MAX`] limits that.
 
 use std::ops::Range;
 

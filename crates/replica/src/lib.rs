@@ -1,7 +1,8 @@
 //! The replicas of partitions on one broker: their logs, their roles, and the replication between brokers.
 //!
-//! The rules of replication are in the pure crate `highwater-replication-core`, and the controllers send their decisions as
-//! metadata. This crate carries both out. It knows no clients and no ACLs: `highwater-broker` decides who may do what.
+//! The rules of replication are in the pure crate `highwater-replication-core`, and the controllers send their
+//! decisions as metadata. This crate carries both out. It knows no clients and no ACLs: `highwater-broker` decides who
+//! may do what.
 //! - [`partition`]: one replica, with its log, its role, and the requests that wait for it.
 //! - `partitions`: opens, assigns and deletes replicas as the metadata says.
 //! - `replication`: followers fetch from leaders.

@@ -58,12 +58,13 @@ pub fn last_epoch(epochs: &EpochHistory, log: LogOffsets) -> LeaderEpoch {
 /// Fails if the follower's log is empty, and starts after records that only the leader's log has. The follower then
 /// begins again at the leader's start. `tier_end` is the end of the records in the bucket, if there are any.
 ///
-/// An empty log has no leader epoch that shows which records it has deleted. After an unclean election they may be other
-/// ones than the leader has at these offsets. Do not call this for a replica that has been in the ISR since: it has
-/// deleted the leader's records, and may have to lead, so it must keep its end.
+/// An empty log has no leader epoch that shows which records it has deleted. After an unclean election they may be
+/// other ones than the leader has at these offsets. Do not call this for a replica that has been in the ISR since: it
+/// has deleted the leader's records, and may have to lead, so it must keep its end.
 ///
-/// **Example**: delete-records empties the log of broker 2 at offset 100. Broker 1, whose log ends at 60, wins an unclean
-/// election, and appends up to 120. If broker 2 continued at 100 and led later, the new records 60 to 99 would be deleted.
+/// **Example**: delete-records empties the log of broker 2 at offset 100. Broker 1, whose log ends at 60, wins an
+/// unclean election, and appends up to 120. If broker 2 continued at 100 and led later, the new records 60 to 99 would
+/// be deleted.
 pub(crate) fn check_start_of_empty_log(
     fetch: &FollowerFetch,
     log: LogOffsets,

@@ -206,8 +206,8 @@ impl Follower {
         self.checked(|follower| follower.apply_response(response, log, epochs))
     }
 
-    /// Does the same as [`Follower::on_response`], for a compacted topic. `lacks_records`: some offsets of the response's
-    /// batches have no record.
+    /// Does the same as [`Follower::on_response`], for a compacted topic. `lacks_records`: some offsets of the
+    /// response's batches have no record.
     ///
     /// Tombstones and markers are removed only while all replicas have them. That does not protect a log which was
     /// emptied or restored from a snapshot since, and a replica can't know the latter. So if the leader has compacted

@@ -37,8 +37,8 @@ impl PartitionView {
     /// Returns whether `broker` has to fsync the committed records before it joins the ISR, whatever the topic's
     /// durability.
     ///
-    /// `durability=replicated` puts only the newest records at risk in a power loss. Once a replica is in the ISR, others
-    /// may delete their logs, as at the end of a move. So it must have the older records on its disk by then.
+    /// `durability=replicated` puts only the newest records at risk in a power loss. Once a replica is in the ISR,
+    /// others may delete their logs, as at the end of a move. So it must have the older records on its disk by then.
     pub fn must_sync_to_join(&self, broker: BrokerId) -> bool {
         !self.isr.contains(&broker) && !mutation::is_on(Mutation::MoveEndsBeforeFsync)
     }

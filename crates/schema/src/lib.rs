@@ -1,8 +1,8 @@
 //! Converts keys and values that have a schema to JSON, and back. The console and the command line both use it.
 //!
-//! Serializers for a Confluent-compatible registry write a zero byte, the id of the schema in four bytes, and then Avro,
-//! Protobuf or JSON. [`Schemas::decode`] fetches that schema and returns JSON. [`Schemas::encoder`] does the reverse.
-//! Protobuf needs no registry: it is also read with `.proto` files, or with field numbers in place of names.
+//! Serializers for a Confluent-compatible registry write a zero byte, the id of the schema in four bytes, and then
+//! Avro, Protobuf or JSON. [`Schemas::decode`] fetches that schema and returns JSON. [`Schemas::encoder`] does the
+//! reverse. Protobuf needs no registry: it is also read with `.proto` files, or with field numbers in place of names.
 //!
 //! **Invariants**
 //! - No record can exhaust memory or stack, because the console decodes inside of a broker. The input, the library's

@@ -85,8 +85,8 @@ impl PrincipalRules {
     }
 
     /// Returns the principal of a client, given its distinguished name in the form of RFC 2253, such as
-    /// `CN=alice,OU=Staff,O=Acme`, and the unescaped value of its only common name. A rule that would make an empty name
-    /// gives no principal.
+    /// `CN=alice,OU=Staff,O=Acme`, and the unescaped value of its only common name. A rule that would make an empty
+    /// name gives no principal.
     pub fn apply(&self, distinguished_name: &str, common_name: Option<&str>) -> Option<Principal> {
         let name = self.0.iter().find_map(|rule| match rule {
             Rule::Default => Some(distinguished_name.to_owned()),

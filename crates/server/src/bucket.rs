@@ -53,8 +53,8 @@ pub(crate) struct StartingBucket {
 }
 
 impl StartingBucket {
-    /// Fails if the store rejects a call, and this broker has never used the bucket: then the configuration is probably wrong.
-    /// Otherwise the broker serves what it has on its disks, as in any other outage of the store.
+    /// Fails if the store rejects a call, and this broker has never used the bucket: then the configuration is probably
+    /// wrong. Otherwise the broker serves what it has on its disks, as in any other outage of the store.
     ///
     /// The error is not [`ServerError::Config`], after which systemd does not retry: the store's side may be repaired.
     pub async fn open(config: &Config) -> Result<Option<Self>, ServerError> {

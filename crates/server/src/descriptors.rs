@@ -34,8 +34,8 @@ impl DescriptorShares {
     }
 }
 
-/// Returns the soft limits that are worth trying, the highest first. macOS begins with 256 and no hard limit, but can reject a
-/// value above `kern.maxfilesperproc`.
+/// Returns the soft limits that are worth trying, the highest first. macOS begins with 256 and no hard limit, but can
+/// reject a value above `kern.maxfilesperproc`.
 fn limits_to_try(limit: Rlimit) -> impl Iterator<Item = u64> {
     let halves = std::iter::successors(Some(limit.maximum.unwrap_or(1 << 20)), |higher| Some(higher / 2));
     halves.take_while(move |higher| limit.current.is_some_and(|current| current < *higher))

@@ -41,7 +41,8 @@ pub struct KeyUrl {
 }
 
 impl KeySource {
-    /// Parses the setting. An error text begins with "must be", so that the caller can put the setting's name before it.
+    /// Parses the setting. An error text begins with "must be", so that the caller can put the setting's name before
+    /// it.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.contains("://") { KeyUrl::parse(text).map(Self::Url) } else { Ok(Self::File(text.into())) }
     }

@@ -127,7 +127,8 @@ impl BrokerSetup {
 }
 
 impl ControllerSetup {
-    /// Runs a step of the start in the controller's runtime, so that the sockets and tasks that it creates belong to it.
+    /// Runs a step of the start in the controller's runtime, so that the sockets and tasks that it creates belong to
+    /// it.
     async fn run<T: Send + 'static>(
         &self,
         step: BoxFuture<'static, Result<T, highwater_controller::StartError>>,

@@ -46,8 +46,8 @@ const NODE_STACK_BYTES: usize = 8 << 20;
 /// The threads of a controller. One keeps Raft going while the other makes a long decision or builds a snapshot.
 const CONTROLLER_THREADS: usize = 2;
 
-/// Denies users outside of this process's group all access to the files that it creates from now on. This covers the files
-/// of libraries too, such as the objects of a `file://` bucket.
+/// Denies users outside of this process's group all access to the files that it creates from now on. This covers the
+/// files of libraries too, such as the objects of a `file://` bucket.
 fn hide_files_from_other_users() {
     umask(umask(Mode::RWXO) | Mode::RWXO);
 }
@@ -99,7 +99,8 @@ fn new_runtime(name: &str, threads: usize) -> Result<(Runtime, Workers), ServerE
     build_watched_runtime(Builder::new_multi_thread().thread_name(name).enable_all(), threads).map_err(cant_start)
 }
 
-/// Chooses the settings whose defaults depend on the machine. The simulation does not come here, so it runs alike on all.
+/// Chooses the settings whose defaults depend on the machine. The simulation does not come here, so it runs alike on
+/// all.
 ///
 /// Two CPUs get one worker. A second one would be woken for microseconds of work whenever a task wakes two others, and
 /// would compete with the threads that fsync and read files.

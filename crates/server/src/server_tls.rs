@@ -41,8 +41,8 @@ pub fn server_tls(config: &Config) -> Result<Option<Arc<TlsNet>>, ServerError> {
     Ok(Some(tls))
 }
 
-/// Checks the certificates that `config` names. Fails if a server could not start with them. Returns a note about a file
-/// that can't be read here, because the configuration may be for another machine.
+/// Checks the certificates that `config` names. Fails if a server could not start with them. Returns a note about a
+/// file that can't be read here, because the configuration may be for another machine.
 pub fn check_certificates(config: &Config) -> Result<Option<String>, ServerError> {
     match TlsNet::server(Arc::new(TcpNet), tls_files(config)?) {
         Ok(_) => Ok(None),
@@ -146,8 +146,8 @@ fn client_listener(security: &SecuritySettings, name: &str, host: &str) -> Resul
     Ok(ClientListener::Tls(ListenerTls { own, advertised, client_auth }))
 }
 
-/// Returns SIGHUP as a stream, which then does not end this process any more. Returns `None` if the server was started in
-/// a terminal: there the signal means that the terminal was closed, and the server ends with it.
+/// Returns SIGHUP as a stream, which then does not end this process any more. Returns `None` if the server was started
+/// in a terminal: there the signal means that the terminal was closed, and the server ends with it.
 pub fn hangups() -> Option<Signal> {
     if std::io::stdin().is_terminal() { None } else { signal(SignalKind::hangup()).ok() }
 }

@@ -50,7 +50,8 @@ impl RuntimeHealth {
             let time = CHECK_INTERVAL * STUCK_AFTER_CHECKS;
             error!(
                 stuck_workers,
-                "the runtime is stuck: a worker thread has made no progress for {time:?}, so /healthz fails; restart the node"
+                "the runtime is stuck: a worker thread has made no progress for {time:?}, so /healthz fails; restart \
+                 the node"
             );
         }
     }

@@ -13,8 +13,8 @@ use crate::{
 /// The number of replicas of a topic, in a cluster of several processes, if no setting says otherwise.
 pub const DEFAULT_REPLICATION_FACTOR: u32 = 3;
 
-/// Returns the number of replicas for a result of [`Config::replication_factor`], in a cluster of so many `brokers`. A node
-/// can't tell from its settings whether other brokers will join it.
+/// Returns the number of replicas for a result of [`Config::replication_factor`], in a cluster of so many `brokers`. A
+/// node can't tell from its settings whether other brokers will join it.
 pub fn replication_factor_with(brokers: usize, setting: u32) -> u32 {
     if setting == 0 { brokers.clamp(1, DEFAULT_REPLICATION_FACTOR as usize) as u32 } else { setting }
 }
@@ -38,8 +38,8 @@ impl BrokerSettings {
     /// Returns the address on which the broker listens for other nodes. Port 0 stands for any free port.
     pub fn internal_listen(&self) -> HostPort {
         self.internal_listen.clone().unwrap_or_else(|| {
-            // On a loopback address, several brokers of one machine can take the defaults, and there is no firewall that
-            // has to know the port.
+            // On a loopback address, several brokers of one machine can take the defaults, and there is no firewall
+            // that has to know the port.
             let port = if self.listen.is_loopback() { 0 } else { INTERNAL_PORT };
             HostPort::new(self.listen.host.clone(), port)
         })
@@ -126,8 +126,8 @@ impl Config {
         format!("{scheme}://{}", HostPort::new(host, at.port))
     }
 
-    /// Returns the number of replicas for a setting, of which 0 stands for [`DEFAULT_REPLICATION_FACTOR`]. If this process can
-    /// be a whole cluster, 0 stays, and [`replication_factor_with`] decides when a topic is created.
+    /// Returns the number of replicas for a setting, of which 0 stands for [`DEFAULT_REPLICATION_FACTOR`]. If this
+    /// process can be a whole cluster, 0 stays, and [`replication_factor_with`] decides when a topic is created.
     pub fn replication_factor(&self, setting: u32) -> u32 {
         if setting == 0 && !self.is_alone() { DEFAULT_REPLICATION_FACTOR } else { setting }
     }

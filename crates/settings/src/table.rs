@@ -229,8 +229,8 @@ settings! {
         /// limit.
         compaction_bytes_per_second_max: u64 = 0;
 
-        /// Interval at which the scrubber verifies all records in the data directories, so that corrupt ones are fetched
-        /// again from another replica. A pass is spread over half of this time. 0: never.
+        /// Interval at which the scrubber verifies all records in the data directories, so that corrupt ones are
+        /// fetched again from another replica. A pass is spread over half of this time. 0: never.
         scrub_interval_ms: u64 = 604_800_000;
 
         /// Maximum bytes per second that the scrubber reads from each data directory, and from the bucket.
@@ -361,12 +361,13 @@ settings! {
         /// The private keys of listener_certificates, as in EXTERNAL:/etc/highwater/public.key.
         listener_certificate_keys: PerListener<PathBuf> = PerListener::default();
 
-        /// CAs of clients that listeners trust in place of client_ca, as in EXTERNAL:/etc/highwater/partners.pem. A user
-        /// name means the same user on all listeners, whichever CA has signed it.
+        /// CAs of clients that listeners trust in place of client_ca, as in EXTERNAL:/etc/highwater/partners.pem. A
+        /// user name means the same user on all listeners, whichever CA has signed it.
         listener_client_cas: PerListener<PathBuf> = PerListener::default();
 
-        /// Whether listeners ask clients for a certificate, in place of client_certificate_required, as in EXTERNAL:none.
-        /// none: they do not. requested: a certificate is optional. required: a client without one is rejected.
+        /// Whether listeners ask clients for a certificate, in place of client_certificate_required, as in
+        /// EXTERNAL:none. none: they do not. requested: a certificate is optional. required: a client without one is
+        /// rejected.
         listener_client_auth: PerListener<ClientAuthMode> = PerListener::default();
 
         /// Users with all permissions, as in User:admin. If any is set, all other users need ACLs (`highwater acl`).
@@ -538,8 +539,8 @@ settings! {
         /// true: the console changes nothing, whatever the ACLs allow.
         read_only: bool = false;
 
-        /// The address of a Confluent-compatible schema registry, as in https://registry:8081. The console decodes Avro,
-        /// Protobuf and JSON with its schemas. Empty: none.
+        /// The address of a Confluent-compatible schema registry, as in https://registry:8081. The console decodes
+        /// Avro, Protobuf and JSON with its schemas. Empty: none.
         schema_registry: Option<String> = None;
 
         /// A file with NAME:PASSWORD for the schema registry, whose address must then begin with https://. Empty: no
@@ -611,12 +612,12 @@ settings! {
 
     /// Mirrors, which copy topics and groups from another cluster.
     [mirror] MirrorSettings {
-        /// The directory in which the file NAME.toml has the address and the credentials of the source of mirror NAME. All
-        /// brokers need the same files. Empty: no mirror can be created.
+        /// The directory in which the file NAME.toml has the address and the credentials of the source of mirror NAME.
+        /// All brokers need the same files. Empty: no mirror can be created.
         sources_dir: Option<PathBuf> = None;
 
-        /// The interval at which a mirror looks for new topics, partitions and configs, and copies the offsets of groups.
-        /// After a fail-over, groups repeat the records of this interval.
+        /// The interval at which a mirror looks for new topics, partitions and configs, and copies the offsets of
+        /// groups. After a fail-over, groups repeat the records of this interval.
         refresh_interval_ms: u64 = 5_000, allowed 100..;
     }
 

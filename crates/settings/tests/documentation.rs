@@ -10,13 +10,13 @@ const HEADER: &str = "\
 
 All settings of `highwater server`. This page is made from the table in `crates/settings/src/table.rs`; do not edit it.
 
-A setting can be in the configuration file, in an environment variable and in a flag. A flag overrides an environment variable, and
-that overrides the file. `broker.id` is the key `id` in the section `[broker]` of the file, `HIGHWATER_BROKER_ID` and `--broker-id`.
-`highwater config print-default` prints a file with all settings, and `highwater config check --config FILE` says what is wrong with
-a file.
+A setting can be in the configuration file, in an environment variable and in a flag. A flag overrides an environment
+variable, and that overrides the file. `broker.id` is the key `id` in the section `[broker]` of the file,
+`HIGHWATER_BROKER_ID` and `--broker-id`. `highwater config print-default` prints a file with all settings, and
+`highwater config check --config FILE` says what is wrong with a file.
 
-A setting with `ms` in its name is a time in milliseconds, or a text with a unit: `\"500ms\"`, `\"30s\"`, `\"15m\"`, `\"2h\"`, `\"7d\"`. One with
-`bytes` is a size: a number of bytes, or a text as `\"64KiB\"` or `\"10GiB\"`.
+A setting with `ms` in its name is a time in milliseconds, or a text with a unit: `\"500ms\"`, `\"30s\"`, `\"15m\"`,
+`\"2h\"`, `\"7d\"`. One with `bytes` is a size: a number of bytes, or a text as `\"64KiB\"` or `\"10GiB\"`.
 ";
 
 fn page() -> String {

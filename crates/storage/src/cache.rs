@@ -24,7 +24,8 @@ const RECENT_AGES: usize = 6;
 ///
 /// While the budget is used up, a log that holds more than its even share drops old batches with each append. A log
 /// that holds less can still grow, because the larger ones make room with their next appends. So the limit is exceeded
-/// by what idle logs hold, until [`crate::Log::age_cache`] empties their caches. Very many logs get up to twice the limit.
+/// by what idle logs hold, until [`crate::Log::age_cache`] empties their caches. Very many logs get up to twice the
+/// limit.
 pub struct CacheBudget {
     limit: usize,
     used: AtomicUsize,

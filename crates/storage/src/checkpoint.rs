@@ -235,8 +235,8 @@ impl CheckpointFile {
         Ok(true)
     }
 
-    /// The greatest recovery point or high watermark that the disk may have, also once a waiting state is written. Before
-    /// the log is truncated below it, lower ones must be written with [`Self::write_durably`].
+    /// The greatest recovery point or high watermark that the disk may have, also once a waiting state is written.
+    /// Before the log is truncated below it, lower ones must be written with [`Self::write_durably`].
     pub(crate) fn promised_end(&self) -> Offset {
         self.promised_end.max(self.latest.promised_end())
     }

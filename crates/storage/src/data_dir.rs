@@ -5,7 +5,8 @@
 //! - It belongs to one broker of one cluster, and has an id and a known format version (`meta.json`, see [`meta`]).
 //! - It says in which runs of that broker it was unfenced (`runs`, see [`service`]).
 //! - It has a [`Journal`] only until its logs are closed.
-//! - Its clean-shutdown marker is removed durably before any log changes, but not by a start that is rejected ([`locked`]).
+//! - Its clean-shutdown marker is removed durably before any log changes, but not by a start that is rejected
+//!   ([`locked`]).
 //! - A partition is deleted by a durable rename first. So after a crash it is there as a whole, or not at all.
 //! - A partition that moves between two data directories is there once after a crash ([`copies`]).
 //! - A partition's directory without a log is removed at the start. So a log that replaces lost files always has the

@@ -1,12 +1,12 @@
 //! Group commit: each data directory has one flusher, which syncs the logs that request it. Appends that arrive during
 //! a log's sync are all covered by its next sync.
 //!
-//! Logs with small appends gather while a group of the [journal](crate::Journal) is being synced, and form its next group.
-//! The others sync their own files.
+//! Logs with small appends gather while a group of the [journal](crate::Journal) is being synced, and form its next
+//! group. The others sync their own files.
 //!
 //! **Invariants**
-//! - One log has one sync at a time. The files of different logs are fsynced concurrently, up to a limit, and beside the
-//!   journal.
+//! - One log has one sync at a time. The files of different logs are fsynced concurrently, up to a limit, and beside
+//!   the journal.
 //! - Syncs that nobody waits for have slots of their own. So they do not hold up the others, and others can't keep them
 //!   from running.
 //! - After the first failure nothing is retried. The log and its data directory take no more writes (T44).
@@ -44,8 +44,8 @@ pub trait Flushable: Send + Sync + 'static {
     fn finish_sync(&self, job: SyncJob, result: io::Result<()>);
     /// Returns whether somebody waits for the next sync of this log, as far as is known.
     ///
-    /// Example: a new replica copies 10 GB of old records. Each of its syncs takes long, because it writes much. Producers
-    /// wait for the syncs of other logs on the same disk, but not for these.
+    /// Example: a new replica copies 10 GB of old records. Each of its syncs takes long, because it writes much.
+    /// Producers wait for the syncs of other logs on the same disk, but not for these.
     fn is_awaited(&self) -> bool {
         true
     }

@@ -9,7 +9,8 @@
 //! - `<20-digit offset>.producers`: a snapshot of the producer states. It saves reading the log again.
 //! - `compacted-to`: the offset up to which the log is compacted.
 //!
-//! A log that was created together with many others has no directory at first, only a placeholder ([`DataDir::create_logs`]).
+//! A log that was created together with many others has no directory at first, only a placeholder
+//! ([`DataDir::create_logs`]).
 //!
 //! The main types:
 //! - [`Log`]: appends, reads, truncates, applies retention, repairs corruption. Its owner keeps it in a mutex.

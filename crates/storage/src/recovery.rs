@@ -17,9 +17,9 @@
 //!   ([`crate::Log::possibly_truncated_at`]).
 //!
 //! **Missing files can hide synced records too.** If the segments end before the recovery point, or there is none, the
-//! end of the log is lost, and nothing tells how far it went beyond the recovery point. The same holds if the checkpoint
-//! was removed ([`missing_checkpoint`]). The loss of segments that begin at or after the recovery point can't be noticed,
-//! unless the journal or a later segment has records: they look as if they were never synced.
+//! end of the log is lost, and nothing tells how far it went beyond the recovery point. The same holds if the
+//! checkpoint was removed ([`missing_checkpoint`]). The loss of segments that begin at or after the recovery point
+//! can't be noticed, unless the journal or a later segment has records: they look as if they were never synced.
 //!
 //! **Invariant**: the mark of a possible truncation is on the disk before the log is truncated, because a scan after
 //! the truncation finds no fault any more.

@@ -4,8 +4,8 @@
 //! Retention deletes records by this index, and searches skip records by it. So its file ends with a CRC, and counts as
 //! missing if that is wrong.
 //!
-//! The file of a large sealed segment also has a *seal*: the CRC of the last entry and of the segment's length. With it,
-//! a start reads only the last 20 bytes of the index, and nothing of the segment.
+//! The file of a large sealed segment also has a *seal*: the CRC of the last entry and of the segment's length. With
+//! it, a start reads only the last 20 bytes of the index, and nothing of the segment.
 
 use std::io::{self, IoSlice};
 use std::path::Path;

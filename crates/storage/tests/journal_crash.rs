@@ -1,7 +1,7 @@
 //! Three logs share a journal of 64 KiB, which wraps and is often full. They are compared with a model under random
-//! operations, and the process ends at any call to the disk, also while it recovers. Some logs begin with a placeholder,
-//! and get their files on the way. Some starts find the disk full, so that these logs stay in memory. In half of
-//! the cases, the logs are opened and closed together.
+//! operations, and the process ends at any call to the disk, also while it recovers. Some logs begin with a
+//! placeholder, and get their files on the way. Some starts find the disk full, so that these logs stay in memory. In
+//! half of the cases, the logs are opened and closed together.
 //!
 //! After every crash this must hold:
 //! - Everything that counted as durable is there, byte for byte.

@@ -50,8 +50,8 @@ impl fmt::Display for BackupName {
     }
 }
 
-/// The key of a catalog. Keys are ordered by the metadata that they describe, so that neither a wrong clock nor a broker
-/// with stale metadata hides a newer catalog.
+/// The key of a catalog. Keys are ordered by the metadata that they describe, so that neither a wrong clock nor a
+/// broker with stale metadata hides a newer catalog.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CatalogKey {
     pub backup: BackupName,
@@ -128,8 +128,8 @@ pub async fn list_catalogs(bucket: &dyn Bucket, backup: Option<&BackupName>) -> 
     Ok(catalogs)
 }
 
-/// Returns the catalogs to delete, of the listing of one backup. Those of the last hour stay, and the last one of each hour
-/// of a week. So does the last one before a restore of the metadata.
+/// Returns the catalogs to delete, of the listing of one backup. Those of the last hour stay, and the last one of each
+/// hour of a week. So does the last one before a restore of the metadata.
 pub fn expired_catalogs(catalogs: &[CatalogRef], now: TimestampMs) -> Vec<&CatalogKey> {
     let mut hours = BTreeSet::new();
     let is_expired = |key: &&CatalogKey| {

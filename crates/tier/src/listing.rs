@@ -8,8 +8,8 @@ use highwater_types::Offset;
 
 use crate::{Bucket, BucketError, Directory, ObjectKey, ObjectRef};
 
-/// An [`Expiry`] remembers this many objects of a listing, and one more for each hundred that it has listed. A request lists
-/// 1,000 objects, so a tier of any length needs at most about one request for ten objects that expire.
+/// An [`Expiry`] remembers this many objects of a listing, and one more for each hundred that it has listed. A request
+/// lists 1,000 objects, so a tier of any length needs at most about one request for ten objects that expire.
 const REMEMBERED_MIN: usize = 64;
 
 /// A tier as its directory shows it, for when the metadata is lost or out of date.
@@ -22,7 +22,8 @@ pub struct Listing {
     /// That attempt may never have been committed. It is a valid end of the tier nevertheless: it has only committed
     /// records, and builds on all objects that were committed when it began.
     pub objects: Vec<ObjectRef>,
-    /// The other objects, in the same order. They await their deletion, or were brought back from the bucket's versions.
+    /// The other objects, in the same order. They await their deletion, or were brought back from the bucket's
+    /// versions.
     pub expired: Vec<ObjectRef>,
 }
 
@@ -35,7 +36,8 @@ pub async fn list_directory(bucket: &dyn Bucket, directory: &Directory) -> Resul
     Ok(Listing { start, objects, expired })
 }
 
-/// Deletes the expired objects of one directory. Stores bill a listing like an upload, so one listing serves many calls.
+/// Deletes the expired objects of one directory. Stores bill a listing like an upload, so one listing serves many
+/// calls.
 pub struct Expiry {
     directory: Directory,
     /// The start markers that are known to exist.
@@ -61,7 +63,8 @@ impl Expiry {
         self.starts.last() >= Some(&start)
     }
 
-    /// Notes in the bucket that the records before `start` are deleted. `start` must be committed, and may be out of date.
+    /// Notes in the bucket that the records before `start` are deleted. `start` must be committed, and may be out of
+    /// date.
     pub async fn write_start(&mut self, bucket: &dyn Bucket, start: Offset) -> Result<(), BucketError> {
         if !self.has_start(start) {
             bucket.put(&start_key(&self.directory, start), Vec::new()).await?;

@@ -116,8 +116,8 @@ impl Footer {
         Ok(batches)
     }
 
-    /// Checks the CRCs of the blocks from the one that has `offset`, and that of the producer states with the last block. Bypasses
-    /// the cache. Its one request has the blocks that begin within `bytes_max`, and at least one.
+    /// Checks the CRCs of the blocks from the one that has `offset`, and that of the producer states with the last
+    /// block. Bypasses the cache. Its one request has the blocks that begin within `bytes_max`, and at least one.
     ///
     /// Returns the offset after these blocks, and the bytes that were read.
     pub async fn verify_blocks(

@@ -165,8 +165,8 @@ impl Authority {
 
     /// Creates the certificate of a node, with which it accepts connections and opens them.
     ///
-    /// `names` is the node's broker, its controller or both. `hosts` are the host names and IP addresses by which others
-    /// connect to the node.
+    /// `names` is the node's broker, its controller or both. `hosts` are the host names and IP addresses by which
+    /// others connect to the node.
     pub fn node_certificate(
         &self,
         names: &[NodeName],
@@ -247,8 +247,8 @@ fn after(now: OffsetDateTime, days: u32) -> Result<OffsetDateTime, IssueError> {
     now.checked_add(Duration::days(days.into())).filter(|_| days > 0).ok_or(IssueError::Days(days))
 }
 
-/// Copies the name of a CA, so that its encoding in new certificates is the same byte for byte. `None`: the library that
-/// makes certificates can't encode it, because a type of attribute occurs twice, or a value has an unusual type.
+/// Copies the name of a CA, so that its encoding in new certificates is the same byte for byte. `None`: the library
+/// that makes certificates can't encode it, because a type of attribute occurs twice, or a value has an unusual type.
 fn copy_name(name: &[u8]) -> Option<DistinguishedName> {
     let mut copy = DistinguishedName::new();
     for level in distinguished_name::parse(name)? {

@@ -13,8 +13,8 @@ pub struct CertificateFiles {
     pub key: PathBuf,
 }
 
-/// The names by which others know a server. A renewed certificate is rejected if it lacks one of them that the certificate
-/// in use has, because connections that work would fail. Other names may change freely.
+/// The names by which others know a server. A renewed certificate is rejected if it lacks one of them that the
+/// certificate in use has, because connections that work would fail. Other names may change freely.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AdvertisedNames {
     /// The broker and the controller in this process.
@@ -28,8 +28,8 @@ pub struct AdvertisedNames {
 pub struct ServerTls {
     /// TLS between nodes. `None`: all connections between nodes are plaintext.
     pub cluster: Option<ClusterTls>,
-    /// The listeners for clients, by name. A listener that is not here can't be bound, so that a misspelled name does not
-    /// open a plaintext port.
+    /// The listeners for clients, by name. A listener that is not here can't be bound, so that a misspelled name does
+    /// not open a plaintext port.
     pub clients: BTreeMap<String, ClientListener>,
     /// The certificate for Prometheus and health checks, which need none themselves. `None`: plaintext.
     pub monitoring: Option<CertificateFiles>,
@@ -41,8 +41,8 @@ pub struct ClusterTls {
     /// The node's certificate. It is for servers and for clients.
     pub own: CertificateFiles,
     pub advertised: AdvertisedNames,
-    /// The CAs that sign the certificates of nodes. They must sign no others: every certificate of theirs can connect as
-    /// a node.
+    /// The CAs that sign the certificates of nodes. They must sign no others: every certificate of theirs can connect
+    /// as a node.
     pub ca: PathBuf,
     /// The lists of revoked certificates.
     pub revocation_lists: Option<PathBuf>,

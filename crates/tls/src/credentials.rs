@@ -21,13 +21,14 @@ pub(crate) const HTTP1: &[u8] = b"http/1.1";
 
 /// The most plaintext in a record that this side sends: 64 bytes less than TLS allows.
 ///
-/// With 16 KiB, all records of a batch would begin at the same place within a page of memory. On AMD's Zen 3, glibc 2.36
-/// copies 25 times more slowly if the destination lies 1 to 31 bytes further behind the start of its page than the source.
+/// With 16 KiB, all records of a batch would begin at the same place within a page of memory. On AMD's Zen 3, glibc
+/// 2.36 copies 25 times more slowly if the destination lies 1 to 31 bytes further behind the start of its page than the
+/// source.
 ///
-/// Example: a batch begins with a page, and follows 9 bytes of HTTP/2. A record has a header of 5 bytes. With 16 KiB, the
-/// source of each record lies 9 bytes before the start of a page, and the destination 5 bytes behind one. So the whole
-/// batch is copied slowly. With this length, the source of each record lies 64 bytes further back in its page than that of
-/// the record before, and only the first record is copied slowly.
+/// Example: a batch begins with a page, and follows 9 bytes of HTTP/2. A record has a header of 5 bytes. With 16 KiB,
+/// the source of each record lies 9 bytes before the start of a page, and the destination 5 bytes behind one. So the
+/// whole batch is copied slowly. With this length, the source of each record lies 64 bytes further back in its page
+/// than that of the record before, and only the first record is copied slowly.
 pub(crate) const RECORD_BYTES: usize = (16 << 10) - 64;
 /// The length of a record's header, which rustls counts as a part of `max_fragment_size`.
 const RECORD_HEADER_BYTES: usize = 5;

@@ -43,8 +43,8 @@ impl<'a> Der<'a> {
 
 /// Returns the content of the sequence that begins where `part` begins. `part` must be a slice of `document`.
 ///
-/// The end of `part` is ignored, because `x509-parser` silently ends a name before the first attribute that it can't read.
-/// Two different names could then have the same principal.
+/// The end of `part` is ignored, because `x509-parser` silently ends a name before the first attribute that it can't
+/// read. Two different names could then have the same principal.
 pub(crate) fn sequence_at<'a>(document: &'a [u8], part: &[u8]) -> Option<&'a [u8]> {
     Der(document.get(document.offset(part)..)?).expect(SEQUENCE)
 }

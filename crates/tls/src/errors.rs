@@ -86,8 +86,8 @@ impl OtherSide {
     }
 }
 
-/// Returns whether the connection failed because of a certificate or a configuration. It then fails again until somebody
-/// changes them.
+/// Returns whether the connection failed because of a certificate or a configuration. It then fails again until
+/// somebody changes them.
 fn is_rejection(error: &Error) -> bool {
     match error {
         Error::InvalidCertificate(_)

@@ -23,8 +23,9 @@ const HANDSHAKE_RECORD: u8 = 22;
 const ALERT_RECORD: u8 = 21;
 /// Time for a server to respond. The process may hang, although the operating system has accepted the connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most bytes that a connection encrypts before it writes them, and so the most that wait for a slow reader. A record
-/// batch of 256 KiB takes two system calls. With the 64 KiB of rustls it takes five, the last one for a few bytes.
+/// The most bytes that a connection encrypts before it writes them, and so the most that wait for a slow reader. A
+/// record batch of 256 KiB takes two system calls. With the 64 KiB of rustls it takes five, the last one for a few
+/// bytes.
 const WRITE_BYTES: usize = 9 * RECORD_BYTES;
 /// Time for the other side to read why its handshake was rejected.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);

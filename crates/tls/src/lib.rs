@@ -8,8 +8,8 @@
 //! - `accept` never waits for a handshake. The first read or write runs it, so a slow client delays only itself.
 //! - The names in the other side's certificate are known before its first byte can be read, and only a certificate that
 //!   a trusted CA has signed gives such names.
-//! - Files are read again while the process runs. All files of a process are validated together and replaced atomically:
-//!   if one of them can't be used, nothing changes.
+//! - Files are read again while the process runs. All files of a process are validated together and replaced
+//!   atomically: if one of them can't be used, nothing changes.
 //! - Listeners that verify client certificates do not resume TLS sessions, because resumption skips that verification.
 
 mod certificate;

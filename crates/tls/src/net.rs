@@ -52,8 +52,8 @@ impl TlsNet {
         Ok(Self { net, process: Process::Web(web_client_config(ca)?) })
     }
 
-    /// Reads all files again, and validates them together. New connections then use all of the new files, or none of them
-    /// if one can't be used. A server closes the open connections whose peer's certificate the new files reject.
+    /// Reads all files again, and validates them together. New connections then use all of the new files, or none of
+    /// them if one can't be used. A server closes the open connections whose peer's certificate the new files reject.
     ///
     /// Waits for the disk, so call it where a thread may block.
     pub fn reload(&self) -> ReloadOutcome {

@@ -131,8 +131,8 @@ impl OwnCertificate {
         }
     }
 
-    /// Checks that other nodes accept the certificate, both from a server and from a client. `cas` are those in the file
-    /// `cas_path`, and `clients` is the verifier that nodes build from them.
+    /// Checks that other nodes accept the certificate, both from a server and from a client. `cas` are those in the
+    /// file `cas_path`, and `clients` is the verifier that nodes build from them.
     pub fn check_for_nodes(
         &self,
         cas: &RootCertStore,
@@ -158,8 +158,8 @@ impl OwnCertificate {
     }
 }
 
-/// Checks that each certificate was issued by the next one. Returns the names in the first one, and the period that ends
-/// first. An error tells what is wrong, to follow the words "the certificate".
+/// Checks that each certificate was issued by the next one. Returns the names in the first one, and the period that
+/// ends first. An error tells what is wrong, to follow the words "the certificate".
 fn check_chain(chain: &[CertificateDer<'_>]) -> Result<(CertificateNames, Period), String> {
     let chain: Option<Vec<Certificate<'_>>> = chain.iter().map(|certificate| Certificate::parse(certificate)).collect();
     let chain = chain.ok_or("is malformed")?;

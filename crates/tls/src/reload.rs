@@ -1,7 +1,8 @@
 //! Reloads the TLS files of a process as one unit.
 //!
-//! A reload reads all files, builds and validates all configurations, and then replaces one pointer. So all listeners and
-//! outgoing connections use the same generation of files, and a file that fails a check for one use changes no other.
+//! A reload reads all files, builds and validates all configurations, and then replaces one pointer. So all listeners
+//! and outgoing connections use the same generation of files, and a file that fails a check for one use changes no
+//! other.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -29,8 +29,8 @@ pub(crate) struct RevocationLists {
 
 impl RevocationLists {
     /// Parses the lists in a file. Without a file there are none. Fails if it is ambiguous which list of a CA is the
-    /// newest, or if one of `cas` has the name of a list's issuer and has not signed the list. rustls finds a list by that
-    /// name alone, and would reject every certificate of that CA.
+    /// newest, or if one of `cas` has the name of a list's issuer and has not signed the list. rustls finds a list by
+    /// that name alone, and would reject every certificate of that CA.
     pub fn load(contents: &Contents, path: Option<&PathBuf>, cas: &RootCertStore) -> Result<Self, TlsFileError> {
         let Some(path) = path else { return Ok(Self::default()) };
         let all = contents.parse(path, "certificate revocation list")?;

@@ -3,8 +3,8 @@
 use crate::credentials::provider;
 use crate::der::{BIT_STRING, Der, SEQUENCE};
 
-/// Returns whether `der` is signed by a key. `key_info` is the content of the key's `SubjectPublicKeyInfo`. Returns `None`
-/// if either is malformed, or if the algorithm is not supported.
+/// Returns whether `der` is signed by a key. `key_info` is the content of the key's `SubjectPublicKeyInfo`. Returns
+/// `None` if either is malformed, or if the algorithm is not supported.
 pub(crate) fn is_signed_by(der: &[u8], key_info: &[u8]) -> Option<bool> {
     let mut outer = Der(Der(der).expect(SEQUENCE)?);
     let signed = outer.read()?.encoded;

@@ -50,8 +50,8 @@ struct Key {
 }
 
 impl TokenRules {
-    /// Accepts the tokens of any of `issuers` for any of `audiences`. `user_claim` is the claim that has the name of the
-    /// user.
+    /// Accepts the tokens of any of `issuers` for any of `audiences`. `user_claim` is the claim that has the name of
+    /// the user.
     pub fn new(issuers: &[impl ToString], audiences: &[impl ToString], user_claim: &str) -> Self {
         // `signed_claims` replaces the algorithm by the one of the token.
         let mut validation = Validation::new(Algorithm::RS256);
@@ -168,8 +168,8 @@ impl Key {
 
 /// Decodes a big-endian integer of a key, and removes its leading zeros.
 ///
-/// RFC 7518 (section 6.3.1.1) asks for base64url without padding, and for no leading zero. Providers publish padding, the
-/// standard alphabet, and the sign byte of Java's `BigInteger`, none of which makes the number ambiguous.
+/// RFC 7518 (section 6.3.1.1) asks for base64url without padding, and for no leading zero. Providers publish padding,
+/// the standard alphabet, and the sign byte of Java's `BigInteger`, none of which makes the number ambiguous.
 fn decode_integer(text: &str) -> Result<Vec<u8>, String> {
     let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
     let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| "a number is not in base64url")?;

@@ -1,7 +1,7 @@
 //! Closes an open connection when the certificate of its peer is no longer valid.
 //!
-//! TLS verifies a certificate only during the handshake. So a task verifies it again after each reload, with the new CAs
-//! and revocation lists, and when it expires. If that fails, all reads and writes of the connection fail.
+//! TLS verifies a certificate only during the handshake. So a task verifies it again after each reload, with the new
+//! CAs and revocation lists, and when it expires. If that fails, all reads and writes of the connection fail.
 //!
 //! Connections between nodes outlive the expiry of a certificate. They keep the certificate with which they began, also
 //! after its renewal, and a missed renewal must not stop a whole cluster at one stroke.
@@ -121,8 +121,8 @@ async fn wait_until_invalid(
 
 /// Returns the time until the next certificate of `chain` has expired, and [`VERIFY_INTERVAL_MAX`] at most.
 fn time_to_next_expiry(chain: &[CertificateDer<'static>]) -> Duration {
-    // A certificate is valid throughout the second of its `notAfter` (RFC 5280, section 4.1.2.5). One more second covers
-    // an expiry since the last verification.
+    // A certificate is valid throughout the second of its `notAfter` (RFC 5280, section 4.1.2.5). One more second
+    // covers an expiry since the last verification.
     let margin = Duration::from_secs(2);
     let now = OffsetDateTime::now_utc();
     let left = |der: &CertificateDer<'_>| Duration::try_from(Certificate::parse(der)?.not_after - now + margin).ok();

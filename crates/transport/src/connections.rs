@@ -7,9 +7,10 @@
 //! - On a listener that needs authentication, a connection is closed if nobody authenticates on it before the same
 //!   timeout.
 //! - Slow clients can occupy only a bounded amount of memory ([`memory`], [`watchdog`]).
-//! - Clients can't keep other nodes of the cluster from connecting (T57). Nodes have a listener of their own, and a part
-//!   of [`connections_max`](highwater_settings::Limits::connections_max) is reserved for it.
-//! - On all listeners, connections that have not authenticated are limited, and are evicted for newer ones ([`SlotPool`]).
+//! - Clients can't keep other nodes of the cluster from connecting (T57). Nodes have a listener of their own, and a
+//!   part of [`connections_max`](highwater_settings::Limits::connections_max) is reserved for it.
+//! - On all listeners, connections that have not authenticated are limited, and are evicted for newer ones
+//!   ([`SlotPool`]).
 
 mod memory;
 mod watchdog;
@@ -237,8 +238,8 @@ impl ConnectionInfo {
         }
     }
 
-    /// Like [`note_caller`](Self::note_caller), and counts the connection for `user`, unless that is anonymous. Fails if
-    /// the user has its share of all connections. The connection then stays evictable.
+    /// Like [`note_caller`](Self::note_caller), and counts the connection for `user`, unless that is anonymous. Fails
+    /// if the user has its share of all connections. The connection then stays evictable.
     pub fn note_user(&self, user: &Principal) -> Result<(), RequestError> {
         if let Some(slot) = self.user.upgrade()
             && slot.taken.get().is_none()

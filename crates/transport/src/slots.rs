@@ -6,12 +6,12 @@
 //!
 //! **Invariants**
 //! - The number of unauthenticated connections is limited. Authenticated ones are never closed for others.
-//! - A new connection gets a slot as long as there is an unauthenticated one: the address with the most of them loses its
-//!   oldest. So a client or node has time to authenticate, whatever others hold open (T57).
+//! - A new connection gets a slot as long as there is an unauthenticated one: the address with the most of them loses
+//!   its oldest. So a client or node has time to authenticate, whatever others hold open (T57).
 //!
-//! Example: the limit is 256. A scanner at 10.0.0.9 opens 10,000 connections and sends nothing. It has 256 at a time, and
-//! each further one evicts the oldest of them. Broker 2 connects from 10.0.0.2, which evicts another one, and fetches.
-//! Its connection can't be evicted any more.
+//! Example: the limit is 256. A scanner at 10.0.0.9 opens 10,000 connections and sends nothing. It has 256 at a time,
+//! and each further one evicts the oldest of them. Broker 2 connects from 10.0.0.2, which evicts another one, and
+//! fetches. Its connection can't be evicted any more.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,8 +102,8 @@ impl<P> SlotPool<P> {
         })
     }
 
-    /// Gives a new connection from `address` a slot, with a permit of `acquire`. Evicts an unauthenticated connection if
-    /// there are too many, or if `acquire` fails with an error that `is_full` accepts.
+    /// Gives a new connection from `address` a slot, with a permit of `acquire`. Evicts an unauthenticated connection
+    /// if there are too many, or if `acquire` fails with an error that `is_full` accepts.
     pub fn admit<E>(
         self: &Arc<Self>,
         address: Option<IpAddr>,

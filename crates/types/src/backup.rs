@@ -57,14 +57,15 @@ pub enum BackedUpRecords {
 pub struct RestoreOptions {
     /// A cluster id, a [`Backup::name`] or a [`Backup::catalog`]. May be empty if only one backup fits.
     pub from: String,
-    /// Ignores the catalogs and snapshots from this time on. A tier keeps its later records, and also gets those that have
-    /// been deleted since, as far as the bucket has their objects.
+    /// Ignores the catalogs and snapshots from this time on. A tier keeps its later records, and also gets those that
+    /// have been deleted since, as far as the bucket has their objects.
     pub before: Option<TimestampMs>,
     /// The restored topics take the objects over, and delete them when they expire.
     pub own: bool,
     /// Allows `own` although the source has written a catalog recently.
     pub force: bool,
-    /// Restores a partition that has missing or corrupt objects, with a warning. It gets the last intact range of offsets.
+    /// Restores a partition that has missing or corrupt objects, with a warning. It gets the last intact range of
+    /// offsets.
     pub accept_loss: bool,
     /// With `accept_loss`, a partition gets its first intact range instead.
     pub end_before_gap: bool,

@@ -7,8 +7,8 @@ use crate::{NodeName, TimestampMs};
 /// The longest notice of an expiry: 14 days.
 const NOTICE_MAX_MS: i64 = 14 * 24 * 3600 * 1000;
 
-/// The validity period of a node's own certificate, or of a CA that it trusts (RFC 5280, section 4.1.2.5). If a file has
-/// several certificates, this is the period of the one that expires first.
+/// The validity period of a node's own certificate, or of a CA that it trusts (RFC 5280, section 4.1.2.5). If a file
+/// has several certificates, this is the period of the one that expires first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateValidity {
     /// The use of the certificate. An own certificate: `nodes`, `monitoring`, or the name of a listener. A CA:
@@ -23,8 +23,8 @@ pub struct CertificateValidity {
 impl CertificateValidity {
     /// Returns whether the certificate has expired, or is in its last 14 days.
     ///
-    /// A short-lived certificate is due only in the last quarter of its period, because tools such as cert-manager renew
-    /// it after two thirds. Example: a certificate for 24 hours is due in its last 6 hours.
+    /// A short-lived certificate is due only in the last quarter of its period, because tools such as cert-manager
+    /// renew it after two thirds. Example: a certificate for 24 hours is due in its last 6 hours.
     pub fn is_due_for_renewal(&self, now: TimestampMs) -> bool {
         let period_ms = self.not_after.get().saturating_sub(self.not_before.get());
         self.not_after.get().saturating_sub(now.get()) < NOTICE_MAX_MS.min(period_ms / 4)

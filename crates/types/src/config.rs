@@ -94,7 +94,8 @@ pub struct TierConfig {
     pub is_paused: bool,
     /// The age in milliseconds from which uploaded segments leave the disks. `None`: only `retention.ms` counts.
     pub local_retention_ms: Option<u64>,
-    /// The size of a replica in bytes above which uploaded segments leave its disk. `None`: only `retention.bytes` counts.
+    /// The size of a replica in bytes above which uploaded segments leave its disk. `None`: only `retention.bytes`
+    /// counts.
     pub local_retention_bytes: Option<u64>,
     /// Snapshots may be disabled although that deletes them from the bucket.
     pub deletes_on_disable: bool,
@@ -267,8 +268,8 @@ impl TopicConfig {
         self.was_compacted || self.cleanup_policy.compacts()
     }
 
-    /// Returns the configs of tiering that are set and have no effect, each with the reason. They are accepted, because tools
-    /// set one config at a time.
+    /// Returns the configs of tiering that are set and have no effect, each with the reason. They are accepted, because
+    /// tools set one config at a time.
     pub fn ineffective_tier_configs(&self) -> Vec<(&'static str, &'static str)> {
         let TierConfig { is_enabled, is_paused, local_retention_ms, local_retention_bytes, .. } = self.tier;
         let untiered = (!is_enabled).then_some("without remote.storage.enable=true");

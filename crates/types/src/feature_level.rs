@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 ///
 /// A change needs a new level if an older build would do harm by ignoring it. To add a level:
 /// 1. Add a constant here, and make it [`SUPPORTED`](Self::SUPPORTED).
-/// 2. Return it from `Record::required_level` in `highwater-metadata`, for the records that need it. A command with such
-///    a record is rejected until the operator has finalized the upgrade. So what nodes do by themselves, such as an
-///    election, must work without these records below the level.
+/// 2. Return it from `Record::required_level` in `highwater-metadata`, for the records that need it. A command with
+///    such a record is rejected until the operator has finalized the upgrade. So what nodes do by themselves, such as
+///    an election, must work without these records below the level.
 /// 3. Say in `CHANGELOG.md` what becomes available with the level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]

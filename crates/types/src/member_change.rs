@@ -1,4 +1,5 @@
-//! The members of a consumer group, and their changes. Each change causes a rebalance, unless the member is a static one.
+//! The members of a consumer group, and their changes. Each change causes a rebalance, unless the member is a static
+//! one.
 
 use std::time::Duration;
 

@@ -133,7 +133,8 @@ marks! {
         DivergedBeforeStart = "two logs diverge before the start of one of them";
         FollowerOutOfRange = "a follower empties its log, because the leader can't continue it";
         FollowerChangeFailed = "a follower can't append or truncate";
-        FollowerChangeLacksDescriptor = "a follower retries a truncation or a restart of its log that lacked a file descriptor";
+        FollowerChangeLacksDescriptor = "a follower retries a truncation or a restart of its log that lacked a file \
+            descriptor";
         FollowerAppendLacksDescriptor = "a follower retries an append to a new log that could not get its files";
         LogStartRepeated = "a leader repeats its log start to a follower that lacks it";
         IdleReplicaRejoins = "a replica that has not fetched for long may join the ISR, because it has the whole log";

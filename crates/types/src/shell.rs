@@ -2,7 +2,8 @@
 
 /// Quotes a word for a shell, if the word needs it. Users choose the names of groups and transactional ids freely.
 ///
-/// Control characters become escapes, as in `$'a\x1b'`, because a terminal would carry them out. Bash and zsh know these.
+/// Control characters become escapes, as in `$'a\x1b'`, because a terminal would carry them out. Bash and zsh know
+/// these.
 pub fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.,:=/@+%".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {

@@ -25,7 +25,8 @@ pub struct TierStatus {
     pub waiting_for: Duration,
     /// An open transaction keeps records from being uploaded.
     pub is_held_by_transaction: bool,
-    /// The topic has `remote.log.copy.disable=true`, or the leader has `tier.read_only`, so the waiting records are not due.
+    /// The topic has `remote.log.copy.disable=true`, or the leader has `tier.read_only`, so the waiting records are not
+    /// due.
     pub is_paused: bool,
     /// `None`: the leader's last calls to the bucket have succeeded.
     pub problem: Option<TierProblem>,

@@ -8,8 +8,8 @@ use crate::units::format_thousands;
 /// Two names are similar if their Jaro-Winkler similarity is above this. `ordrs` and `orders` have 0.95, `orders` and
 /// `order-items` 0.88.
 const SIMILARITY_MIN: f64 = 0.85;
-/// Longer names are similar to none. The time of a comparison grows with the product of the lengths, and clients can ask
-/// for names of several megabytes.
+/// Longer names are similar to none. The time of a comparison grows with the product of the lengths, and clients can
+/// ask for names of several megabytes.
 const COMPARED_BYTES_MAX: usize = 256;
 
 /// Counts things, as in `1 partition` or `1,200 partitions`.

@@ -3,11 +3,11 @@
 //! Each view has one type. A broker builds it, `highwater-proto` converts it to and from its message, and
 //! `highwater-client` returns it.
 //!
-//! A view's `Serialize` writes what the command line prints with `--output json`. Scripts depend on that JSON, so the tests
-//! of `highwater-proto` pin it. Brokers neither store it nor send it to each other.
+//! A view's `Serialize` writes what the command line prints with `--output json`. Scripts depend on that JSON, so the
+//! tests of `highwater-proto` pin it. Brokers neither store it nor send it to each other.
 //!
-//! This crate is pure. It is separate from `highwater-types`, so that a new field does not rebuild storage, metadata and
-//! the coordinators.
+//! This crate is pure. It is separate from `highwater-types`, so that a new field does not rebuild storage, metadata
+//! and the coordinators.
 #![warn(missing_docs)]
 
 mod activity;

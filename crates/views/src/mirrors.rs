@@ -28,7 +28,8 @@ pub struct MirrorStatus {
     pub bytes_per_second: u64,
     /// The mirror copies nothing any more.
     pub is_failed_over: bool,
-    /// Why brokers can't use the source, and which of its topics are not mirrored. Each is a sentence without a full stop.
+    /// Why brokers can't use the source, and which of its topics are not mirrored. Each is a sentence without a full
+    /// stop.
     pub problems: Vec<String>,
     /// The topics, by name.
     pub topics: Vec<MirrorTopicStatus>,
@@ -130,8 +131,8 @@ pub struct MirrorPartitionStatus {
     pub source_start: Option<Offset>,
     /// The source's high watermark, when the leader last heard of it.
     pub source_end: Option<Offset>,
-    /// The time since the partition last had all of the source's records, or at least since its leader began to copy. `None`:
-    /// not known, or the partition is not being copied.
+    /// The time since the partition last had all of the source's records, or at least since its leader began to copy.
+    /// `None`: not known, or the partition is not being copied.
     #[serde(rename = "behind_ms", serialize_with = "json::optional_milliseconds")]
     pub behind: Option<Duration>,
 }
@@ -204,8 +205,8 @@ pub struct MirrorVerification {
     pub compared: u64,
     /// The bytes that were read from the source.
     pub bytes: u64,
-    /// The source's offsets that were left out, because they are newer than the request, belong to open transactions, or are
-    /// deleted here. For groups, the offsets of those that have members at the source or have moved.
+    /// The source's offsets that were left out, because they are newer than the request, belong to open transactions,
+    /// or are deleted here. For groups, the offsets of those that have members at the source or have moved.
     pub skipped: u64,
     /// The first difference. `None`: both clusters agree.
     pub difference: Option<String>,
@@ -226,7 +227,8 @@ impl MirrorStep {
 }
 
 impl MirrorStatus {
-    /// Returns the losses at which a step stops. It is about these `topics`, or about the whole mirror if there are none.
+    /// Returns the losses at which a step stops. It is about these `topics`, or about the whole mirror if there are
+    /// none.
     pub fn losses_of(&self, step: MirrorStep, topics: &[String]) -> Vec<MirrorLoss> {
         let is_concerned = |loss: &MirrorLoss| topics.is_empty() || loss.topics.iter().any(|one| topics.contains(one));
         self.losses.iter().filter(|loss| step.stops_at(loss.kind) && is_concerned(loss)).cloned().collect()

@@ -19,7 +19,8 @@ pub struct MovingPartition {
     pub isr: Vec<BrokerId>,
     /// The replicas that the move needs, and that can't catch up: their brokers are fenced, or can't use the log.
     pub blocked_by: Vec<BrokerId>,
-    /// True if the leader's log is corrupt, or its disk is full or has failed. New replicas may be unable to copy all of it.
+    /// True if the leader's log is corrupt, or its disk is full or has failed. New replicas may be unable to copy all
+    /// of it.
     pub is_leader_unusable: bool,
     /// Why the replicas are being moved.
     pub reason: MoveReason,

@@ -11,8 +11,8 @@ use proptest::prelude::*;
 
 const METADATA: i16 = 3;
 
-/// Generates two bytes that choose an API and a version, and a body. Seven of eight bytes of the body are from `common`,
-/// which should be valid lengths, counts, nulls and tags.
+/// Generates two bytes that choose an API and a version, and a body. Seven of eight bytes of the body are from
+/// `common`, which should be valid lengths, counts, nulls and tags.
 fn message(common: [u8; 7]) -> impl Strategy<Value = Vec<u8>> {
     // `prop_oneof!` would create a random generator for each byte, which takes longer than the test.
     let byte = move |draw: u16| common.get(usize::from(draw >> 13)).copied().unwrap_or(draw.to_le_bytes()[0]);

@@ -1,7 +1,7 @@
 //! Chooses the inflated requests of a call, in any protocol, and checks the memory that they take.
 //!
-//! Requests of the largest size take seconds in a debug build. So each one begins small, and grows only while its memory,
-//! scaled to the largest size, would exceed the budget.
+//! Requests of the largest size take seconds in a debug build. So each one begins small, and grows only while its
+//! memory, scaled to the largest size, would exceed the budget.
 
 use highwater_settings::Limits;
 
@@ -16,7 +16,8 @@ const LONG_NAME_BYTES: usize = 32_000;
 pub struct Field {
     /// The names from the request to the field, each followed by a dot.
     pub path: String,
-    /// The lengths to which a list is inflated. They ascend to the most elements that are served. Empty for other fields.
+    /// The lengths to which a list is inflated. They ascend to the most elements that are served. Empty for other
+    /// fields.
     pub list_sizes: &'static [usize],
     pub is_string: bool,
 }
@@ -81,8 +82,9 @@ impl Inflation<'_> {
     }
 }
 
-/// Inflates each list and each string of a call, and each list together with each string outside of it, which a response
-/// may repeat for each element. `send` returns the memory that a request takes. Returns the requests that exceed the budget.
+/// Inflates each list and each string of a call, and each list together with each string outside of it, which a
+/// response may repeat for each element. `send` returns the memory that a request takes. Returns the requests that
+/// exceed the budget.
 pub fn find_excesses(fields: &[Field], mut send: impl FnMut(Inflation) -> usize) -> Vec<String> {
     let strings = || fields.iter().filter(|field| field.is_string).map(|field| field.path.as_str());
     let mut excesses = Vec::new();

@@ -135,7 +135,9 @@ async fn a_member_hangs_at_a_record(client: &Client, at: &str) {
         }
     };
     let found = tokio::select! {
-        found = until_found(at, "record_blocks_group", &["does not get past offset 2 in partition 0 of `payments`"]) => found,
+        found = until_found(
+            at, "record_blocks_group", &["does not get past offset 2 in partition 0 of `payments`"]
+        ) => found,
         never = restart => never,
     };
     assert!(succeeds(at, "explain billing", "").contains("It reads `payments`"), "a name alone finds the group");
@@ -163,7 +165,8 @@ async fn a_static_member_is_removed(client: &Client, at: &str) {
     assert!(fails(at, "group remove-member static pod-1", "", 1).contains("has no member"));
 }
 
-/// Waits for an event of a group. Each broker reuses its report for a second, so it can lag behind another one's finding.
+/// Waits for an event of a group. Each broker reuses its report for a second, so it can lag behind another one's
+/// finding.
 async fn until_listed(at: &str, event: &str) {
     let deadline = Instant::now() + SOON;
     loop {

@@ -44,7 +44,8 @@ macro_rules! grpc {
             send: Box::new(|$target: Target| {
                 Box::pin(async move {
                     let request = $request;
-                    let response = $client::new($target.channel.clone()).$method(request).await.map(Response::into_inner);
+                    let response = $client::new($target.channel.clone()).$method(request)
+                        .await.map(Response::into_inner);
                     $(let response = $first(response).await;)?
                     describe(response)
                 })
@@ -168,10 +169,13 @@ fn records() -> Vec<Row> {
 
 #[rustfmt::skip]
 fn topics() -> Vec<Row> {
-    let [describe_topic, see_configs, delete, alter] = [Describe, DescribeConfigs, Delete, Alter].map(Requirement::topic);
+    let [describe_topic, see_configs, delete, alter] =
+        [Describe, DescribeConfigs, Delete, Alter].map(Requirement::topic);
     let get = || grpc!(MetadataClient.get_metadata, |target| GetMetadataRequest { topics: vec![target.topic.into()] });
     let watch =
-        || grpc!(MetadataClient.watch_metadata, |target| WatchMetadataRequest { topics: vec![target.topic.into()] }, first);
+        || grpc!(
+            MetadataClient.watch_metadata, |target| WatchMetadataRequest { topics: vec![target.topic.into()] }, first
+        );
     let add_partitions = || grpc!(AdminClient.alter_topic, |target| {
         message!(AlterTopicRequest { name: target.topic.into(), partitions: 2, validate_only: true })
     });
@@ -183,9 +187,12 @@ fn topics() -> Vec<Row> {
         grpc!(MetadataClient.get_metadata, |target| GetMetadataRequest::default()).shows(&[], describe_topic, TOPIC),
         grpc!(AdminClient.create_topic, |target| message!(CreateTopicRequest { name: target.topic.into() }))
             .needs(&[Requirement::topic(Create)]),
-        grpc!(AdminClient.delete_topic, |target| message!(DeleteTopicRequest { name: target.topic.into() })).needs(&[delete]),
-        grpc!(AdminClient.delete_topic, |target| message!(DeleteTopicRequest { topic_id: target.id() })).needs(&[delete]),
-        grpc!(AdminClient.delete_records, |target| message!(DeleteRecordsRequest { topic_id: target.id() })).needs(&[delete]),
+        grpc!(AdminClient.delete_topic, |target| message!(DeleteTopicRequest { name: target.topic.into() }))
+            .needs(&[delete]),
+        grpc!(AdminClient.delete_topic, |target| message!(DeleteTopicRequest { topic_id: target.id() }))
+            .needs(&[delete]),
+        grpc!(AdminClient.delete_records, |target| message!(DeleteRecordsRequest { topic_id: target.id() }))
+            .needs(&[delete]),
         add_partitions().needs(&[alter]),
         add_partitions().shows(&[alter], see_configs, RETENTION_MS.1),
         grpc!(AdminClient.alter_topic, |target| {
@@ -202,7 +209,9 @@ fn topics() -> Vec<Row> {
 #[rustfmt::skip]
 fn groups() -> Vec<Row> {
     let [read, describe_group, delete] = [Read, Describe, Delete].map(Requirement::group);
-    let lag = || grpc!(CoordinatorClient.describe_group_lag, |target| DescribeGroupLagRequest { group_id: GROUP.into() });
+    let lag = || grpc!(
+        CoordinatorClient.describe_group_lag, |target| DescribeGroupLagRequest { group_id: GROUP.into() }
+    );
     vec![
         grpc!(CoordinatorClient.find_coordinator, |target| {
             FindCoordinatorRequest { kind: CoordinatorKind::Group.into(), key: GROUP.into() }
@@ -237,7 +246,9 @@ fn queues() -> Vec<Row> {
     let on_queue = |operation| Requirement(operation, ResourceType::Group, QUEUE);
     let reading = [on_queue(Read), Requirement::topic(Read)];
     fn open() -> ShareRequest {
-        message!(ShareRequest { open: Some(message!(OpenShareSession { group_id: QUEUE.into(), member_id: "m".into() })) })
+        message!(ShareRequest {
+            open: Some(message!(OpenShareSession { group_id: QUEUE.into(), member_id: "m".into() }))
+        })
     }
     vec![
         grpc!(QueuesClient.share_heartbeat, |target| {
@@ -247,7 +258,9 @@ fn queues() -> Vec<Row> {
         }).needs(&[on_queue(Read), Requirement::topic(Describe)]),
         grpc!(QueuesClient.share_fetch, |target| {
             let partitions = vec![message!(SharePartitionToFetch { topic_id: target.id() })];
-            only(ShareRequest { fetch: Some(message!(AcquireRecords { partitions: partitions, max_records: 1 })), ..open() })
+            only(ShareRequest {
+                fetch: Some(message!(AcquireRecords { partitions: partitions, max_records: 1 })), ..open()
+            })
         }, first).needs(&reading),
         grpc!(QueuesClient.share_fetch, |target| {
             let ranges = vec![message!(AcknowledgedRange { r#type: AcknowledgeType::Accept.into() })];
@@ -255,12 +268,16 @@ fn queues() -> Vec<Row> {
             only(ShareRequest { acknowledgements, ..open() })
         }, first).needs(&reading),
         grpc!(QueuesClient.reset_queue_offsets, |target| {
-            ResetQueueOffsetsRequest { group_id: QUEUE.into(), offsets: vec![message!(QueueOffset { topic_id: target.id() })] }
+            ResetQueueOffsetsRequest {
+                group_id: QUEUE.into(), offsets: vec![message!(QueueOffset { topic_id: target.id() })]
+            }
         }).needs(&reading),
         grpc!(QueuesClient.redrive, |target| message!(RedriveRequest { group_id: QUEUE.into(), topic_id: target.id() }))
             .needs(&reading),
         grpc!(QueuesClient.intervene, |target| {
-            message!(InterveneRequest { group_id: QUEUE.into(), topic_id: target.id(), r#type: AcknowledgeType::Reject.into() })
+            message!(InterveneRequest {
+                group_id: QUEUE.into(), topic_id: target.id(), r#type: AcknowledgeType::Reject.into()
+            })
         }).needs(&reading),
         grpc!(QueuesClient.describe_queue, |target| DescribeQueueRequest { group_id: GROUP.into() })
             .needs(&[Requirement::group(Describe)]),
@@ -307,7 +324,9 @@ fn transactions() -> Vec<Row> {
         grpc!(CoordinatorClient.describe_transaction, |target| {
             DescribeTransactionRequest { transactional_id: TRANSACTIONAL_ID.into() }
         }).needs(&[describe_id]),
-        grpc!(CoordinatorClient.describe_producers, |target| message!(DescribeProducersRequest { topic_id: target.id() }))
+        grpc!(
+            CoordinatorClient.describe_producers, |target| message!(DescribeProducersRequest { topic_id: target.id() })
+        )
             .needs(&[Requirement::topic(Read)]),
         grpc!(CoordinatorClient.abort_hanging_transaction, |target| {
             message!(AbortHangingTransactionRequest { topic_id: target.id() })
@@ -373,8 +392,10 @@ fn cluster() -> Vec<Row> {
             .needs(&[Requirement::cluster(DescribeConfigs)]),
         grpc!(ClusterConfigsClient.alter_cluster_configs, |target| AlterClusterConfigsRequest::default())
             .needs(&[Requirement::cluster(AlterConfigs)]),
-        grpc!(AdminClient.describe_quotas, |target| DescribeQuotasRequest {}).needs(&[Requirement::cluster(DescribeConfigs)]),
-        grpc!(AdminClient.alter_quotas, |target| AlterQuotasRequest::default()).needs(&[Requirement::cluster(AlterConfigs)]),
+        grpc!(AdminClient.describe_quotas, |target| DescribeQuotasRequest {})
+            .needs(&[Requirement::cluster(DescribeConfigs)]),
+        grpc!(AdminClient.alter_quotas, |target| AlterQuotasRequest::default())
+            .needs(&[Requirement::cluster(AlterConfigs)]),
     ];
     rows.extend(describing.map(|request| request.needs(&[Requirement::cluster(Describe)])));
     rows.extend(altering.map(|request| request.needs(&[Requirement::cluster(Alter)])));

@@ -74,8 +74,9 @@ impl DiskWatch {
     /// Returns why `broker` must not have discarded the committed records of `deleted` below `before` that it no longer
     /// has.
     ///
-    /// The records must be on the disk of a broker that has run since the deleting process started, because no other can
-    /// have confirmed that. If the partition has moved away, its in-sync replicas must have fsynced what `broker` had.
+    /// The records must be on the disk of a broker that has run since the deleting process started, because no other
+    /// can have confirmed that. If the partition has moved away, its in-sync replicas must have fsynced what `broker`
+    /// had.
     fn why_still_needed(
         &self,
         broker: BrokerId,

@@ -49,8 +49,8 @@ impl DiskWatch {
             && state.candidates().all(|id| is_gone(id) || state.condition(id) != ReplicaCondition::default())
     }
 
-    /// Notes that the partition has had `state` up to now. The replica's availability can only end an excuse, so a broker that
-    /// reports corruption gains nothing by it.
+    /// Notes that the partition has had `state` up to now. The replica's availability can only end an excuse, so a
+    /// broker that reports corruption gains nothing by it.
     pub(super) fn prolong_unnoticed(&mut self, partition: TopicPartition, state: &PartitionState) {
         let Some(WatchedPartition { ledger, unnoticed, .. }) = self.partitions.get_mut(&partition) else { return };
         unnoticed

@@ -51,8 +51,8 @@ struct WatchedPartition {
     /// The records below this offset were committed when a fault last hit a replica. Every later leader must have them,
     /// unless an election discards them.
     committed: Offset,
-    /// Set from a restore of the metadata until the partition has a leader in a later epoch than this one. Meanwhile the
-    /// metadata does not tell which replicas have the records.
+    /// Set from a restore of the metadata until the partition has a leader in a later epoch than this one. Meanwhile
+    /// the metadata does not tell which replicas have the records.
     restored_after: Option<LeaderEpoch>,
     /// A replica has had a fault that its broker may be unable to see.
     has_had_silent_fault: bool,
@@ -185,8 +185,8 @@ impl DiskWatch {
         self.brokers.entry(broker).and_modify(|watched| watched.is_unmounted = true);
     }
 
-    /// Lets `remount` give `broker` its disk back. Logs that were withheld count again. Those that `is_replaced` selects
-    /// and that have joined the ISR in the meantime are replaced by older ones.
+    /// Lets `remount` give `broker` its disk back. Logs that were withheld count again. Those that `is_replaced`
+    /// selects and that have joined the ISR in the meantime are replaced by older ones.
     pub fn remount(&mut self, broker: BrokerId, is_replaced: impl Fn(TopicPartition) -> bool, remount: impl FnOnce()) {
         let returned: Vec<TopicPartition> = self
             .partitions

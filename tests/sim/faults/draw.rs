@@ -80,7 +80,8 @@ impl Plan {
     }
 
     fn draw_action(&self, rng: &Rng, kind: Kind) -> Episode {
-        // Long faults outlast sessions, replica lag times and `delete.retention.ms`. Short ones end before anybody notices.
+        // Long faults outlast sessions, replica lag times and `delete.retention.ms`. Short ones end before anybody
+        // notices.
         let lasts = rng.millis(rng.pick(&[30..300, 300..4_000, 300..4_000, 300..4_000, 300..4_000, 4_000..13_000]));
         let lasts = lasts.min(self.lasts / 2);
         let trigger = rng.chance(30).then(|| self.draw_trigger(rng));

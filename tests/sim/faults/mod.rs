@@ -32,7 +32,8 @@ pub use node_fault::NodeFault;
 /// The error of a clock by which every record is too old to keep: 30 days.
 const FAR_AHEAD_MS: i64 = 30 * 24 * 3_600_000;
 
-/// A step of a schedule or of an action. Those with `#[serde(skip)]` are only steps of actions, so no regression stores them.
+/// A step of a schedule or of an action. Those with `#[serde(skip)]` are only steps of actions, so no regression stores
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {

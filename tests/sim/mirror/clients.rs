@@ -1,4 +1,5 @@
-//! The applications: an idempotent and a transactional producer, the members of a group, and a transaction at the target.
+//! The applications: an idempotent and a transactional producer, the members of a group, and a transaction at the
+//! target.
 
 use std::collections::BTreeMap;
 

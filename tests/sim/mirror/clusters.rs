@@ -27,7 +27,8 @@ use crate::world::World;
 
 /// The interval at which the mirror follows the source's topics and groups.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
-/// A request to a broker that has lost power gets no response. The default timeout would double the length of such a run.
+/// A request to a broker that has lost power gets no response. The default timeout would double the length of such a
+/// run.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Both clusters. They share one network.

@@ -47,8 +47,8 @@ pub struct MemberId {
 struct Group {
     /// The members that were assigned partitions, and have not lost them since.
     owners: BTreeSet<MemberId>,
-    /// The member that leaves the source last. `None`: it has lost its session or its cluster, so the group may have moved
-    /// before that member's last commit.
+    /// The member that leaves the source last. `None`: it has lost its session or its cluster, so the group may have
+    /// moved before that member's last commit.
     last_at_source: Option<MemberId>,
     has_owned_at_target: bool,
     /// The highest offsets whose commit a cluster has acknowledged.
@@ -66,7 +66,8 @@ pub enum Extent {
     Whole,
     /// The records below the target's high watermark.
     Copied,
-    /// The records up to the last one that the target has. It may have aborted transactions that the source has committed.
+    /// The records up to the last one that the target has. It may have aborted transactions that the source has
+    /// committed.
     FailedOver,
 }
 
@@ -127,8 +128,8 @@ impl Oracle {
         self.writes.lock().acknowledged.iter().any(|one| one.writer == writer && one.record.is_from(origin))
     }
 
-    /// M1: both logs have the same records at the same offsets. Each cluster compacts by itself, so a compacted log may lack
-    /// any record but the newest committed one of its key.
+    /// M1: both logs have the same records at the same offsets. Each cluster compacts by itself, so a compacted log may
+    /// lack any record but the newest committed one of its key.
     pub fn compare(&self, source: &Logs, target: &Logs, isolation: IsolationLevel, extent: Extent) {
         let is_committed = isolation == IsolationLevel::ReadCommitted;
         for (partition, here) in target {
@@ -151,7 +152,8 @@ impl Oracle {
             if let Some(offset) = offsets.iter().find(|offset| there.get(offset) != copied.get(offset)) {
                 let (there, here) = (there.get(offset), copied.get(offset));
                 let what = format!(
-                    "at offset {offset} of {partition}, {isolation:?} gives {there:?} at the source, and {here:?} at the target"
+                    "at offset {offset} of {partition}, {isolation:?} gives {there:?} at the source, and {here:?} at \
+                     the target"
                 );
                 self.report("M1", "Differs", what);
             }
@@ -221,7 +223,8 @@ impl Oracle {
         }
     }
 
-    /// Notes that `member` keeps the group at the source from now on. Returns false, and notes nothing, unless it has partitions.
+    /// Notes that `member` keeps the group at the source from now on. Returns false, and notes nothing, unless it has
+    /// partitions.
     pub fn expect_last_at_source(&self, member: MemberId) -> bool {
         let mut group = self.group.lock();
         group.last_at_source = group.owners.get(&member).copied();
@@ -274,8 +277,8 @@ impl Oracle {
         self.group.lock().has_owned_at_target
     }
 
-    /// M3: the source's last member has left before a member at the target gets a partition. An accepted commit proves that it
-    /// was still a member when it sent the request. `had_moved` is [`Self::has_group_moved`] at that time.
+    /// M3: the source's last member has left before a member at the target gets a partition. An accepted commit proves
+    /// that it was still a member when it sent the request. `had_moved` is [`Self::has_group_moved`] at that time.
     pub fn on_committed(&self, member: MemberId, partition: PartitionId, offset: Offset, had_moved: bool) {
         let mut group = self.group.lock();
         let committed = group.committed.entry((member.cluster, partition)).or_insert(offset);

@@ -86,8 +86,9 @@ pub fn draw(seed: u64, size: Size) -> Mix {
     mix
 }
 
-/// Draws the workloads of a large run. The seed also decides whether there are few or many. Those of Kafka's protocol are
-/// half again as likely as the others. With the clients that always run, about half of all clients then speak each protocol.
+/// Draws the workloads of a large run. The seed also decides whether there are few or many. Those of Kafka's protocol
+/// are half again as likely as the others. With the clients that always run, about half of all clients then speak each
+/// protocol.
 fn draw_many(seed: u64, rng: &Rng, all: impl Iterator<Item = Workload>) -> Mix {
     let percent = rng.pick(&[10, 20, 20, 40]);
     let queue_rng = Rng::new(seed, "queues");

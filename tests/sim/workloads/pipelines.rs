@@ -49,7 +49,8 @@ impl Pipelines {
                 let world = world.clone();
                 let history = history.clone();
                 async move {
-                    // The host must exist anyway, because faults may name it. turmoil skips a host whose program has ended.
+                    // The host must exist anyway, because faults may name it. turmoil skips a host whose program has
+                    // ended.
                     if !works {
                         return Ok(());
                     }

@@ -1,5 +1,5 @@
-//! The queues of a run. Their writers are on the host of the other clients. Their workers are on the hosts of the group's
-//! members, which faults kill and cut off.
+//! The queues of a run. Their writers are on the host of the other clients. Their workers are on the hosts of the
+//! group's members, which faults kill and cut off.
 
 use std::rc::Rc;
 

@@ -56,8 +56,8 @@ impl AccessControl {
         TopicPermissions { access: self, caller, operation, image, last: None }
     }
 
-    /// Returns the topic in `image`. A topic that was deleted is served until the partitions have applied that, so it is
-    /// found until then.
+    /// Returns the topic in `image`. A topic that was deleted is served until the partitions have applied that, so it
+    /// is found until then.
     fn find_topic(&self, image: &ClusterImage, topic: TopicId) -> Option<Arc<TopicState>> {
         let applied = || self.applied.get().and_then(|images| images.borrow().topic(topic).cloned());
         image.topic(topic).cloned().or_else(applied)

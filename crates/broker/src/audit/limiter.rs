@@ -6,9 +6,9 @@
 //!   the last of them, with the number of the others.
 //! - Memory and the rate of lines are limited by the users and topics that exist, whatever names clients make up.
 //!
-//! Example: within 10 s, a user is rejected for 300 topics that do not exist, and then for the topic `orders`. The first
-//! 256 names get a line each. The other 44 share one limit: the first has a line immediately, and the last one after
-//! the interval, with `held_back=42`. `orders` exists, so it gets a line immediately.
+//! Example: within 10 s, a user is rejected for 300 topics that do not exist, and then for the topic `orders`. The
+//! first 256 names get a line each. The other 44 share one limit: the first has a line immediately, and the last one
+//! after the interval, with `held_back=42`. `orders` exists, so it gets a line immediately.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};

@@ -24,8 +24,8 @@ impl BackupContext {
         let own_url = self.tiering.settings.bucket.as_deref().unwrap_or_default();
         if is_url && from.parse::<BucketUrl>() != own_url.parse() {
             return Err(RequestError::invalid(format!(
-                "brokers restore only from their own bucket, which is {own_url}; to restore from {from}, start a cluster \
-                 with that tier.bucket"
+                "brokers restore only from their own bucket, which is {own_url}; to restore from {from}, start a \
+                 cluster with that tier.bucket"
             )));
         }
         let is_any = is_url || from.is_empty();

@@ -29,8 +29,8 @@ pub(super) enum LaterCatalogs {
     Accepted,
 }
 
-/// Lets this broker delete objects once a running original would have been noticed. The original writes a catalog within one
-/// interval, and the registration after that has seen it.
+/// Lets this broker delete objects once a running original would have been noticed. The original writes a catalog
+/// within one interval, and the registration after that has seen it.
 pub(super) async fn release_deletions(BackupContext { tiering, link, .. }: BackupContext) {
     if link.unfenced().await && link.image().backups.generation.is_some() {
         let interval = Duration::from_millis(tiering.settings.catalog_interval_ms);

@@ -160,7 +160,8 @@ impl BackupContext {
         held.or(tier.problem.map(|problem| problem.message)).map_or(Ok(false), Err)
     }
 
-    /// Counts only a snapshot of this leader. An earlier one can have the same offsets with records that the log has lost.
+    /// Counts only a snapshot of this leader. An earlier one can have the same offsets with records that the log has
+    /// lost.
     fn flush_snapshot(&self, partition: &Partition, end: Offset) -> Result<bool, String> {
         let (epoch, stable) = partition.snapshot_offsets().ok_or("the partition is not backed up any more")?;
         let uploaded = self.status.own_snapshots.lock().get(&(partition.tp(), epoch)).cloned();

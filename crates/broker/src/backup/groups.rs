@@ -78,7 +78,8 @@ impl Coordinators {
     }
 
     /// Commits the offsets of the partitions in which the group has none, so that a repeated restore rewinds nothing.
-    /// Returns whether there were any, and the group's earlier offsets. Fails if there are some, and the group has members.
+    /// Returns whether there were any, and the group's earlier offsets. Fails if there are some, and the group has
+    /// members.
     pub async fn import_group(&self, group: CatalogGroup) -> Result<(bool, CatalogGroup), RequestError> {
         let CatalogGroup { id, is_queue, mut offsets } = group;
         let (previous, without_state) = self.read_group(&id, is_queue).await?;

@@ -1,6 +1,7 @@
 //! Backups in the bucket, and restores from it. `docs/internals/backup.md` has the design.
 //! - `write_catalogs` and `snapshots`: the tasks that write a backup, and that load restored snapshots.
-//! - `requests`: the requests of clients. `catalogs` finds their source, `records` its objects, and `ownership` its owner.
+//! - `requests`: the requests of clients. `catalogs` finds their source, `records` its objects, and `ownership` its
+//!   owner.
 //! - `repeat`: the checks for a topic that is restored already. `divergence`: the snapshots that must stay.
 //! - `clones`: notices another cluster with the same id. `flush`: uploads everything on request.
 //! - `groups`: copies the offsets of groups from their coordinators, and back.

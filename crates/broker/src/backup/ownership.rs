@@ -94,8 +94,8 @@ impl BackupRequests {
 }
 
 impl BackupContext {
-    /// Fails if the bucket has records that the topic `name` has never served, because an owner would delete them. Records
-    /// that have expired in the ordinary way since the restore do not count.
+    /// Fails if the bucket has records that the topic `name` has never served, because an owner would delete them.
+    /// Records that have expired in the ordinary way since the restore do not count.
     async fn check_has_all_records(
         &self,
         name: &str,
@@ -135,8 +135,9 @@ impl BackupContext {
         Ok(())
     }
 
-    /// Fails if this cluster does not write to the bucket. Without `force`, also fails if the source's cluster may still run,
-    /// and so may still use and delete its objects. Without `accept_loss`, fails if a topic of the backup needs them.
+    /// Fails if this cluster does not write to the bucket. Without `force`, also fails if the source's cluster may
+    /// still run, and so may still use and delete its objects. Without `accept_loss`, fails if a topic of the backup
+    /// needs them.
     pub(super) fn check_may_own(&self, source: &Source, options: &TakeOverOptions) -> Result<(), RequestError> {
         self.check_may_write()?;
         let Source { found, catalog, is_own, .. } = source;
@@ -158,15 +159,16 @@ impl BackupContext {
         let needed = RUNNING_MIN.max(Duration::from_millis(catalog.interval_ms.saturating_mul(2)));
         let Some(left) = needed.checked_sub(age) else { return Ok(()) };
         Err(RequestError::invalid(format!(
-            "cluster {} has written a catalog {} ago, and may still run; if it has stopped, `highwater restore take-over` \
-             works in {}, after a restore without --own. Add --force if that cluster will never run again",
+            "cluster {} has written a catalog {} ago, and may still run; if it has stopped, `highwater restore \
+             take-over` works in {}, after a restore without --own. Add --force if that cluster will never run again",
             found.object.key.backup,
             format_duration(age),
             format_duration(left),
         )))
     }
 
-    /// Claims the directory of a topic for this cluster. Returns the key of the claim, unless the cluster had it before.
+    /// Claims the directory of a topic for this cluster. Returns the key of the claim, unless the cluster had it
+    /// before.
     async fn claim(&self, topic_directory: &str) -> Result<Option<String>, RequestError> {
         let bucket = self.bucket();
         let directory = format!("{topic_directory}/owner");
@@ -184,8 +186,8 @@ impl BackupContext {
         }
         let owner = other.key.trim_start_matches(&directory).trim_start_matches('/').replace('/', "@");
         Err(RequestError::invalid(format!(
-            "cluster {owner} has taken the topic's objects over; restore with --from {owner}, or without --own. If that \
-             cluster is gone and has no backup, delete the object {}",
+            "cluster {owner} has taken the topic's objects over; restore with --from {owner}, or without --own. If \
+             that cluster is gone and has no backup, delete the object {}",
             other.key
         )))
     }

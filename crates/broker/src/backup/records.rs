@@ -79,7 +79,8 @@ impl<'a> RecordSearch<'a> {
         self.measure(Tier { start, newest: newest.object() }, retention_ms).await
     }
 
-    /// Returns the objects before the catalog's newest one, if another topic has written that. They end the tier if it is lost.
+    /// Returns the objects before the catalog's newest one, if another topic has written that. They end the tier if it
+    /// is lost.
     async fn list_borrowed(&self, own: &Directory) -> Result<Vec<ObjectRef>, RequestError> {
         let newest = self.in_catalog.newest_key().and_then(|key| key.parse::<ObjectKey>().ok());
         let Some(newest) = newest.filter(|key| key.directory != *own) else { return Ok(Vec::new()) };
@@ -121,9 +122,10 @@ impl<'a> RecordSearch<'a> {
 
     /// Extends `unexpired` back to the catalog's start, as far as the bucket has the `expired` objects.
     ///
-    /// Example: the catalog has the offsets 0..40. A wrong retention deleted 0..45, and the source now has 45..50. After the
-    /// objects are undeleted, the result is 0..50. If the tier was empty for a while, the object at 45 may not name its
-    /// predecessor. The result is then 0..45, because the operator has asked for the records of the catalog's time.
+    /// Example: the catalog has the offsets 0..40. A wrong retention deleted 0..45, and the source now has 45..50.
+    /// After the objects are undeleted, the result is 0..50. If the tier was empty for a while, the object at 45 may
+    /// not name its predecessor. The result is then 0..45, because the operator has asked for the records of the
+    /// catalog's time.
     async fn add_deleted(
         &mut self,
         unexpired: Option<IntactRange>,
@@ -177,8 +179,8 @@ impl<'a> RecordSearch<'a> {
         self.source.catalog.registration.as_ref()?.shared_until
     }
 
-    /// Leaves out the latest of `objects` while they are of another history than the catalog: that of a clone, or that after
-    /// a rollback of all disks. The catalog knows all of the source's own objects from the time of a clone.
+    /// Leaves out the latest of `objects` while they are of another history than the catalog: that of a clone, or that
+    /// after a rollback of all disks. The catalog knows all of the source's own objects from the time of a clone.
     async fn skip_foreign_objects(&mut self, mut objects: Vec<ObjectRef>) -> Result<Vec<ObjectRef>, RequestError> {
         let is_known = |object: &ObjectRef| Some(object.key.to_string()) == self.in_catalog.newest_key();
         let known = objects.iter().find(|object| is_known(object));
@@ -193,7 +195,8 @@ impl<'a> RecordSearch<'a> {
         }
         if skipped > 0 {
             self.warnings.push(format!(
-                "{} is restored without {skipped} object(s) that do not continue the catalog, as after a clone or a rollback",
+                "{} is restored without {skipped} object(s) that do not continue the catalog, as after a clone or a \
+                 rollback",
                 self.name
             ));
         }
@@ -208,9 +211,9 @@ impl<'a> RecordSearch<'a> {
         Some(footer.uploaded_at()) <= self.shared_until() || self.in_catalog.newest.as_ref().is_some_and(contradicts)
     }
 
-    /// Returns whether the tier that ends with `footer` has another object in the place of the catalog's newest one. Epochs
-    /// can't show that, because a cluster uses them again after a rollback. In one history, only a lost object and those
-    /// after it are replaced.
+    /// Returns whether the tier that ends with `footer` has another object in the place of the catalog's newest one.
+    /// Epochs can't show that, because a cluster uses them again after a rollback. In one history, only a lost object
+    /// and those after it are replaced.
     async fn bypasses(&self, footer: &Footer, known: Option<&ObjectRef>) -> Result<bool, RequestError> {
         let Some(known) = known else { return Ok(false) };
         let tier = Tier { start: footer.tier_start(), newest: footer.object() };

@@ -248,17 +248,17 @@ impl BackupRequests {
     }
 }
 
-/// Describes a group that is ahead of its `backup`. A consumer that has run before the restore of its offsets commits its own,
-/// by default at the end of the log.
+/// Describes a group that is ahead of its `backup`. A consumer that has run before the restore of its offsets commits
+/// its own, by default at the end of the log.
 fn warn_of_later_offsets(image: &ClusterImage, backup: &CatalogGroup, current: &CatalogGroup) -> Option<String> {
     let passed = backup.passed_by(current);
     let (tp, offsets) = passed.first()?;
     let id = &backup.id;
     let kind = if backup.is_queue { "queue" } else { "group" };
     Some(format!(
-        "{kind} {id} keeps its own offsets, which are ahead of the backup in {} partition(s): {}-{} is at {} instead of \
-         {}. If it ran before its offsets were restored, it has skipped these records. In that case stop its members, run \
-         `highwater {kind} delete {id}`, and repeat the restore",
+        "{kind} {id} keeps its own offsets, which are ahead of the backup in {} partition(s): {}-{} is at {} instead \
+         of {}. If it ran before its offsets were restored, it has skipped these records. In that case stop its \
+         members, run `highwater {kind} delete {id}`, and repeat the restore",
         passed.len(),
         image.topic(tp.topic)?.name,
         tp.partition,

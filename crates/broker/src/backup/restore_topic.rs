@@ -98,7 +98,8 @@ impl BackupRequests {
         if let Some(Source { found, topic, .. }) = selected.as_mut().filter(|_| before.is_some())
             && topic.records() == BackedUpRecords::Tiered
         {
-            // A tier keeps its later records, also those of later partitions. A corrupt catalog is a reason for `before`.
+            // A tier keeps its later records, also those of later partitions. A corrupt catalog is a reason for
+            // `before`.
             match self
                 .search_catalogs(context, &topic.id.to_string(), new_name, &found.object.key.backup.to_string(), None)
                 .await
@@ -127,8 +128,8 @@ impl BackupRequests {
         )))
     }
 
-    /// Fails if several topics have this name. A corrupt catalog may hide one, so it is skipped only for a topic of this
-    /// cluster.
+    /// Fails if several topics have this name. A corrupt catalog may hide one, so it is skipped only for a topic of
+    /// this cluster.
     pub(super) async fn search_catalogs(
         &self,
         context: &BackupContext,
@@ -161,7 +162,8 @@ impl BackupRequests {
                 warnings: Vec::new(),
             }));
         }
-        // A repeated request means the same source. Otherwise the name means the live topic, and not the ones before it.
+        // A repeated request means the same source. Otherwise the name means the live topic, and not the ones before
+        // it.
         let origin_of = |name| image.backups.origins.get(&image.topic_by_name(name)?.id);
         let has = |id| sources.iter().any(|source| source.topic.id == id);
         if let Some(repeated) = origin_of(new_name).filter(|origin| has(origin.source)) {
@@ -230,8 +232,8 @@ impl BackupContext {
         if records == BackedUpRecords::Tiered {
             if !options.own && !source.is_own && topic.deleted_at.is_some() {
                 warnings.push(format!(
-                    "{name} loses the restored records once the deleted topic is purged; `highwater restore take-over {name}` \
-                     prevents that"
+                    "{name} loses the restored records once the deleted topic is purged; `highwater restore take-over \
+                     {name}` prevents that"
                 ));
             }
             if config.tier.is_paused {
@@ -243,7 +245,8 @@ impl BackupContext {
         }
         if catalog.registration.as_ref().is_some_and(|registration| registration.foreign.is_some()) {
             warnings.push(format!(
-                "{name} may be that of a clone: two clusters have written to this backup. --before selects an earlier catalog"
+                "{name} may be that of a clone: two clusters have written to this backup. --before selects an earlier \
+                 catalog"
             ));
         }
         let name = name.clone();

@@ -40,14 +40,16 @@ impl Newest {
         Self { offsets: footer.tier_start()..footer.end(), uploaded_at: footer.uploaded_at() }
     }
 
-    /// A partition's first records are due immediately. A snapshot from the future, by a wrong clock, delays nothing for long.
+    /// A partition's first records are due immediately. A snapshot from the future, by a wrong clock, delays nothing
+    /// for long.
     fn is_outdated(&self, offsets: &Range<Offset>, now: TimestampMs, interval_ms: u64) -> bool {
         self.offsets != *offsets
             && (self.offsets.end == Offset::ZERO || now.get().abs_diff(self.uploaded_at.get()) >= interval_ms)
     }
 }
 
-/// Moves the snapshots that a clone may have uploaded behind the later ones. A clone has later leader epochs than its original.
+/// Moves the snapshots that a clone may have uploaded behind the later ones. A clone has later leader epochs than its
+/// original.
 pub(super) fn put_shared_last(snapshots: &mut [ObjectRef], shared_until: Option<TimestampMs>) {
     snapshots.sort_by_key(|snapshot| Some(TimestampMs::new(snapshot.key.number as i64)) <= shared_until);
 }
@@ -130,7 +132,8 @@ impl BackupContext {
         Ok(times.filter(|at| before.is_none_or(|before| *at < before)).max())
     }
 
-    /// Uploads a snapshot if one is due, or wanted by a flush. A restored partition then releases the snapshot of its source.
+    /// Uploads a snapshot if one is due, or wanted by a flush. A restored partition then releases the snapshot of its
+    /// source.
     async fn back_up(
         &self,
         tp: TopicPartition,
@@ -197,8 +200,8 @@ impl BackupContext {
         Ok(footer)
     }
 
-    /// Deletes of the `earlier` snapshots those that were replaced at least `tier.delete_delay_ms` ago. The newest of them
-    /// stays, because a restore may be loading it. So does one with records that the log has lost.
+    /// Deletes of the `earlier` snapshots those that were replaced at least `tier.delete_delay_ms` ago. The newest of
+    /// them stays, because a restore may be loading it. So does one with records that the log has lost.
     async fn delete_replaced(&self, tp: TopicPartition, earlier: &[ObjectRef]) -> Result<(), BucketError> {
         if earlier.len() < 2 || !self.tiering.may_delete(&self.link.image(), tp.topic).await? {
             return Ok(());

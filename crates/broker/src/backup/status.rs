@@ -58,7 +58,8 @@ impl BackupStatus {
         self.failing.lock().iter().map(problem).collect()
     }
 
-    /// Returns the age of the last complete catalog. `None` unless this broker writes the catalogs, and has written one.
+    /// Returns the age of the last complete catalog. `None` unless this broker writes the catalogs, and has written
+    /// one.
     pub fn catalog_age(&self) -> Option<Duration> {
         self.catalog_written_at.lock().map(|at| at.elapsed())
     }

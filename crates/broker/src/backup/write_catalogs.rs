@@ -48,8 +48,9 @@ pub(super) async fn run(context: BackupContext) {
 }
 
 impl BackupContext {
-    /// Returns the groups of a coordinator, once the bucket has the dead letters of its queues. A queue's start offset passes
-    /// a record when its dead letter is written. A restore with that offset and without the dead letter would drop the job.
+    /// Returns the groups of a coordinator, once the bucket has the dead letters of its queues. A queue's start offset
+    /// passes a record when its dead letter is written. A restore with that offset and without the dead letter would
+    /// drop the job.
     async fn export_groups(&self, coordinator: TopicPartition) -> Result<Vec<CatalogGroup>, RequestError> {
         let groups = groups::export(&self.link, coordinator).await?;
         let image = self.link.image();

@@ -5,8 +5,8 @@
 //! **Invariants**
 //! - A request that succeeds only changes counters of its own client. It allocates at most for the first read of a
 //!   partition.
-//! - Memory is bounded, also if clients make up new names all the time. Clients with an open connection are bounded by the
-//!   limit on connections, and all others by `CLOSED_MAX`.
+//! - Memory is bounded, also if clients make up new names all the time. Clients with an open connection are bounded by
+//!   the limit on connections, and all others by `CLOSED_MAX`.
 
 mod reads;
 mod rejections;

@@ -10,9 +10,9 @@
 //!   So it is unfenced only with its logs open, and after it has reported which partitions it can't serve.
 //! - A process has one broker epoch for its whole life. If another process registers with the same broker id, this one
 //!   has to end ([`LinkFatal`]).
-//! - No heartbeat is sent while a worker thread is blocked, as by a write to a frozen file system (T58). That thread may
-//!   hold the lock of a partition, which then neither serves nor can be reported as unusable. So the broker has to be
-//!   fenced. It still receives metadata, and can direct clients to the new leaders.
+//! - No heartbeat is sent while a worker thread is blocked, as by a write to a frozen file system (T58). That thread
+//!   may hold the lock of a partition, which then neither serves nor can be reported as unusable. So the broker has to
+//!   be fenced. It still receives metadata, and can direct clients to the new leaders.
 //! - The stream has a connection of its own, and in a real process also a thread. So clients can't delay heartbeats.
 //! - Losing the stream does not affect partitions. The broker finds the active controller again, and continues with
 //!   the same epoch and metadata version.
@@ -393,8 +393,8 @@ impl ClusterLink {
         self.shared.report(|report| report.disks = Some(Arc::new(disks)));
     }
 
-    /// States how busy the partitions are that this broker leads. The controller is told with the next heartbeat, if that
-    /// has changed much.
+    /// States how busy the partitions are that this broker leads. The controller is told with the next heartbeat, if
+    /// that has changed much.
     pub fn set_traffic(&self, traffic: BrokerTraffic) {
         self.shared.report(|report| report.traffic = Some(Arc::new(traffic)));
     }

@@ -292,7 +292,8 @@ fn registration_error(status: &Status) -> RequestError {
     let mut error = request_error(status);
     if error.code == ErrorCode::Unsupported {
         error.message.push_str(
-            ". It may also be a broker: broker.controllers needs the address that a controller has in controller.listen",
+            ". It may also be a broker: broker.controllers needs the address that a controller has in \
+             controller.listen",
         );
     }
     error
@@ -345,7 +346,8 @@ impl ControllerSession {
                 // Comes first, so that a long series of messages does not hold up the heartbeats.
                 _ = heartbeats.tick() => {
                     if shared.is_worker_blocked() {
-                        // The controller owes no response. A new registration would renew the session that is to expire.
+                        // The controller owes no response. A new registration would renew the session that is to
+                        // expire.
                         heard = Instant::now();
                     }
                     self.send_heartbeat(shared);

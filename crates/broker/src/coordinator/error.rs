@@ -32,8 +32,8 @@ pub enum CallError<E> {
     #[error("the coordinator can't serve now: {why}")]
     Unavailable { why: String },
     /// A transaction of the producer may have ended after the call's
-    /// [`TransactionGuard`](highwater_replica::partition::TransactionGuard) was taken. The caller has to verify the transaction
-    /// again.
+    /// [`TransactionGuard`](highwater_replica::partition::TransactionGuard) was taken. The caller has to verify the
+    /// transaction again.
     #[error("a transaction of this producer has ended since the request was verified")]
     Outdated,
     /// The partition rejected a transaction marker. Nothing was written.

@@ -86,8 +86,8 @@ impl Coordinators {
         }
     }
 
-    /// Returns whether the partition is in the leader epoch of `open`, by the newest metadata. Leader epochs go back when
-    /// the metadata is restored from a backup.
+    /// Returns whether the partition is in the leader epoch of `open`, by the newest metadata. Leader epochs go back
+    /// when the metadata is restored from a backup.
     async fn is_current(&self, open: OpenSharePartition) -> bool {
         let has_epoch =
             || self.link.image().partition(open.partition).is_some_and(|state| state.leader_epoch == open.leader_epoch);

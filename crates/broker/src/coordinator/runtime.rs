@@ -24,7 +24,8 @@ use crate::access::AccessControl;
 
 /// The number of calls that can wait in one shard's queue. With more, callers wait for room in the queue.
 const QUEUE_LENGTH: usize = 1024;
-/// The time for which a request to all shards waits for those that are not loaded. Some clients do not retry such a request.
+/// The time for which a request to all shards waits for those that are not loaded. Some clients do not retry such a
+/// request.
 const LOAD_WAIT: Duration = Duration::from_secs(2);
 const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -219,10 +220,11 @@ where
         self.led_partitions().0.iter().all(|partition| loaded.contains(partition))
     }
 
-    /// Sends a request that changes nothing to the shard of each partition that this broker leads, and returns their responses.
+    /// Sends a request that changes nothing to the shard of each partition that this broker leads, and returns their
+    /// responses.
     ///
-    /// Fails if a shard is not loaded within a short time, because the responses would be incomplete. Leaves out partitions that
-    /// another broker leads by now.
+    /// Fails if a shard is not loaded within a short time, because the responses would be incomplete. Leaves out
+    /// partitions that another broker leads by now.
     pub async fn call_all(
         &self,
         request: impl Fn() -> S::Request,

@@ -1,16 +1,17 @@
-//! The partitions that one consumer fetches, with what is known about each. The set outlives a request: a fetch session, a
-//! Kafka connection or a gRPC stream keeps it for the next one.
+//! The partitions that one consumer fetches, with what is known about each. The set outlives a request: a fetch
+//! session, a Kafka connection or a gRPC stream keeps it for the next one.
 //!
 //! A partition is *idle* if the consumer is caught up there, an earlier request has found that out, and neither the
-//! partition nor the requested position has changed since. Requests do not read idle partitions. All others are *active*.
+//! partition nor the requested position has changed since. Requests do not read idle partitions. All others are
+//! *active*.
 //!
 //! Example: a consumer fetches partitions 0 to 999.
 //! 1. Its first request reads all of them, and registers a watch with each. None has records.
 //! 2. Its second request reads none, and waits. Partition 7 commits a record, and fires. The request reads partition 7.
 //! 3. Its third request names a new offset for partition 7, and reads only that partition.
 //!
-//! **Invariant**: a read of an idle partition would return the [`CaughtUp`] that the set has, unless its watch has fired.
-//! Debug builds check that for each response.
+//! **Invariant**: a read of an idle partition would return the [`CaughtUp`] that the set has, unless its watch has
+//! fired. Debug builds check that for each response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -68,8 +69,8 @@ pub(super) enum Progress {
 }
 
 impl FetchSet {
-    /// Creates an empty set. It sends the token of the current request to `ready` whenever [`RecordRequests::poll`] should
-    /// be called again. Between requests, it sends at most one token.
+    /// Creates an empty set. It sends the token of the current request to `ready` whenever [`RecordRequests::poll`]
+    /// should be called again. Between requests, it sends at most one token.
     pub fn new(ready: mpsc::UnboundedSender<u64>) -> Self {
         Self {
             waiter: FetchWaiter::new(ready),
@@ -141,8 +142,8 @@ impl FetchSet {
         }
     }
 
-    /// Makes `listed` the partitions of the set, in that order. As in Kafka, a partition that is listed twice has the first
-    /// place and the last position.
+    /// Makes `listed` the partitions of the set, in that order. As in Kafka, a partition that is listed twice has the
+    /// first place and the last position.
     ///
     /// Clients rotate their lists, so most partitions follow the same one as before, and are found without a search.
     pub fn replace(&mut self, listed: impl IntoIterator<Item = FetchFrom>) {
@@ -181,8 +182,8 @@ impl FetchSet {
         self.entries[*self.indexes.get(&partition)?].replica.as_ref()?.0.upgrade()
     }
 
-    /// Returns a result for each partition, in the consumer's order. `fetched` has those of the active partitions, from a
-    /// request with the token 0 and [`with_empty`](super::FetchRequest::with_empty).
+    /// Returns a result for each partition, in the consumer's order. `fetched` has those of the active partitions, from
+    /// a request with the token 0 and [`with_empty`](super::FetchRequest::with_empty).
     pub fn with_idle(&self, fetched: Vec<FetchedPartition>) -> impl Iterator<Item = FetchedPartition> {
         let mut fetched = fetched.into_iter().peekable();
         self.order.iter().filter_map(move |index| {

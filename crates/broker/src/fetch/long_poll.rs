@@ -1,15 +1,15 @@
 //! Carries out a fetch request on a [`FetchSet`], and lets it wait for records.
 //!
-//! The request reads the active partitions of the set. After that it reads only the partitions that fire, and only their new
-//! records, until these add up to `min_bytes`. So a change costs the same whether the request names ten partitions or ten
-//! thousand.
+//! The request reads the active partitions of the set. After that it reads only the partitions that fire, and only
+//! their new records, until these add up to `min_bytes`. So a change costs the same whether the request names ten
+//! partitions or ten thousand.
 //!
 //! Example: a request names 1,000 partitions without records, and wants 300 bytes.
 //! 1. Partition 7 commits 200 bytes, and fires. The request counts them, and goes on waiting.
 //! 2. Partition 7 commits 200 more. The request reads partition 7 from the requested offset, and responds.
 //!
-//! **Invariant**: each attempt checks the caller's permissions on all topics, and reads every partition that is not known to
-//! be caught up. So the response is true at the end of the wait, not only at its start (T25).
+//! **Invariant**: each attempt checks the caller's permissions on all topics, and reads every partition that is not
+//! known to be caught up. So the response is true at the end of the wait, not only at its start (T25).
 
 use highwater_replica::partition::{FetchFrom, NearbyBrokers, PartitionRead, ReadBounds};
 use highwater_security::Operation;
@@ -22,8 +22,8 @@ use crate::records::RecordRequests;
 impl Progress {
     /// Returns the progress after a read that continues behind `counted` bytes.
     ///
-    /// A read counts for nothing if it sends the consumer to another replica, or needs the bucket. The cache may drop records
-    /// from the bucket before the next attempt.
+    /// A read counts for nothing if it sends the consumer to another replica, or needs the bucket. The cache may drop
+    /// records from the bucket before the next attempt.
     fn after(counted: usize, from: &FetchFrom, bounds: ReadBounds<'_>, read: &PartitionRead) -> Self {
         match read.caught_up() {
             Some(positions) if counted == 0 => Self::CaughtUp(positions),
@@ -37,8 +37,8 @@ impl Progress {
 }
 
 impl RecordRequests {
-    /// Returns an attempt if `request` need not wait any longer. Call [`FetchSet::begin_request`] before the first poll.
-    /// When the request's time is over, call [`fetch_active`](Self::fetch_active) instead.
+    /// Returns an attempt if `request` need not wait any longer. Call [`FetchSet::begin_request`] before the first
+    /// poll. When the request's time is over, call [`fetch_active`](Self::fetch_active) instead.
     pub fn poll(&self, request: &FetchRequest, set: &mut FetchSet) -> Option<Attempt> {
         if set.is_counting && self.count_new_records(request, set).is_some_and(|bytes| bytes < request.min_bytes) {
             return None;
@@ -51,9 +51,9 @@ impl RecordRequests {
 
     /// Looks at each active partition of `set` once, and does not wait. The attempt lacks the idle partitions.
     ///
-    /// The request's token selects the partition that is read first. So if the first partitions always fill the response,
-    /// the others still get their turn. Example: a request names partitions 0, 1 and 2, and one batch fills the response.
-    /// The requests with the tokens 6, 7 and 8 get records of partition 0, 1 and 2.
+    /// The request's token selects the partition that is read first. So if the first partitions always fill the
+    /// response, the others still get their turn. Example: a request names partitions 0, 1 and 2, and one batch fills
+    /// the response. The requests with the tokens 6, 7 and 8 get records of partition 0, 1 and 2.
     pub fn fetch_active(&self, request: &FetchRequest, set: &mut FetchSet) -> Attempt {
         let nearby = self.nearby_brokers(request);
         set.set_nearby(nearby.as_ref());
@@ -85,8 +85,8 @@ impl RecordRequests {
         attempt
     }
 
-    /// Reads on in the partitions that have fired. Returns the bytes that count toward `min_bytes`. `None`: a partition has
-    /// to be read from the requested offset.
+    /// Reads on in the partitions that have fired. Returns the bytes that count toward `min_bytes`. `None`: a partition
+    /// has to be read from the requested offset.
     fn count_new_records(&self, request: &FetchRequest, set: &mut FetchSet) -> Option<usize> {
         let nearby = self.nearby_brokers(request);
         set.set_nearby(nearby.as_ref());

@@ -28,7 +28,8 @@ impl<K: Ord> Gaps<K> {
         Self { span, time_min, by_key: BTreeMap::new() }
     }
 
-    /// Takes a sample of all gaps that there are now. Forgets all others, and returns for how long each of them was known.
+    /// Takes a sample of all gaps that there are now. Forgets all others, and returns for how long each of them was
+    /// known.
     pub fn sample(&mut self, now: Duration, current: impl IntoIterator<Item = (K, u64)>) -> Vec<(K, Duration)> {
         let mut known = std::mem::take(&mut self.by_key);
         for (key, size) in current {

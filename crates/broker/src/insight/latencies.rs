@@ -9,8 +9,8 @@ use crate::window::Window;
 
 /// The time over which the 99th percentile is taken.
 const LONG_SPAN: Duration = Duration::from_secs(60);
-/// The time over which the median is taken, if it has enough operations. Slow operations are few, because each waits for
-/// the one before it. So they become the median only once the fast ones have left the window.
+/// The time over which the median is taken, if it has enough operations. Slow operations are few, because each waits
+/// for the one before it. So they become the median only once the fast ones have left the window.
 const SHORT_SPAN: Duration = Duration::from_secs(20);
 /// Fewer operations have no median.
 const OPERATIONS_MIN: u64 = 15;

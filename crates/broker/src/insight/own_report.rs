@@ -30,8 +30,8 @@ const TRANSACTIONS_MAX: usize = 100;
 const CORRUPT_MAX: usize = 1_000;
 /// A report names at most this many directories of halted replicas, and as many that were quarantined.
 const DIRECTORIES_MAX: usize = 1_000;
-/// A client that needs an internal topic asks for it again and again. If nobody has asked for this time, the last failure
-/// says nothing about the current state.
+/// A client that needs an internal topic asks for it again and again. If nobody has asked for this time, the last
+/// failure says nothing about the current state.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(60);
 /// A coordinator ends a transaction soon after its timeout. If the longest timeout that a producer can ask for has been
 /// over for this time, there is no such coordinator.

@@ -1,8 +1,8 @@
 //! Makes this broker's reports about the queues that it coordinates.
 //!
 //! The counters of a partition start again whenever a leader loads the queue's state. So a report has only their growth
-//! between samples. Example: the samples of `expired_locks` are 900, 905 and 2. The first one says nothing about the last
-//! minutes, and the third one is from a new leader. The report has 7 expired locks.
+//! between samples. Example: the samples of `expired_locks` are 900, 905 and 2. The first one says nothing about the
+//! last minutes, and the third one is from a new leader. The report has 7 expired locks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -37,8 +37,8 @@ impl AdminRequests {
 
     /// Sets and unsets configs of a group, all or none. Returns once all unfenced brokers know them.
     ///
-    /// Whoever sets the dead-letter topic, or turns copies on, becomes the owner of the dead letters. Brokers write them
-    /// with the owner's permissions and quota.
+    /// Whoever sets the dead-letter topic, or turns copies on, becomes the owner of the dead letters. Brokers write
+    /// them with the owner's permissions and quota.
     pub async fn alter_group_configs(&self, caller: &Caller, change: AlterGroupConfigs) -> Result<(), RequestError> {
         let AlterGroupConfigs { group, mut set, unset, validate_only } = change;
         let image = self.link.known_image().await?;

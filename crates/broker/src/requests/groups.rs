@@ -142,8 +142,8 @@ impl CoordinatorRequests {
     }
 
     /// Does the same as [`group_heartbeat`](Self::group_heartbeat), but holds the reply for as long as the coordinator
-    /// allows, counted from `arrived`. Returns immediately when there is news for the member, when the coordinator moves, or
-    /// when `interrupt` is ready.
+    /// allows, counted from `arrived`. Returns immediately when there is news for the member, when the coordinator
+    /// moves, or when `interrupt` is ready.
     pub async fn held_group_heartbeat(
         &self,
         caller: &Caller,
@@ -444,8 +444,8 @@ impl CoordinatorRequests {
             || access.allows(caller, Operation::Describe, ResourceType::Group, group)
     }
 
-    /// Describes a group and its members. Fails if a member of a KIP-848 or share group has partitions of a topic that the
-    /// caller may not see. In the classic protocol, the permission to see the group is enough, as in Kafka.
+    /// Describes a group and its members. Fails if a member of a KIP-848 or share group has partitions of a topic that
+    /// the caller may not see. In the classic protocol, the permission to see the group is enough, as in Kafka.
     pub async fn describe_group(&self, caller: &Caller, group: &GroupId) -> Result<DescribedGroup, RequestError> {
         self.access().check_group(caller, Operation::Describe, group.as_str())?;
         let described = match self.ask_group(group, Request::DescribeGroup(group.clone())).await? {

@@ -5,8 +5,8 @@
 //! - A report takes about 2 seconds at most, whichever nodes are dead. Those that do not respond are missing in it.
 //! - However many callers there are, a broker collects one report at a time, and at most one in a second. While things
 //!   happen, and for `highwater cluster ok-to-stop`, there can be more.
-//! - A report has all events that this broker knows, but for the last moment. So nobody is told that all is well because
-//!   a broker was still there a second ago.
+//! - A report has all events that this broker knows, but for the last moment. So nobody is told that all is well
+//!   because a broker was still there a second ago.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,8 +93,8 @@ impl InsightRequests {
         Ok(image)
     }
 
-    /// Returns the newest report if its age is at most `age_max`, and collects one otherwise. The caller has checked who
-    /// asks.
+    /// Returns the newest report if its age is at most `age_max`, and collects one otherwise. The caller has checked
+    /// who asks.
     pub async fn report_not_older_than(&self, age_max: Duration) -> Result<Arc<ClusterReport>, RequestError> {
         self.link.known_image().await?;
         let mut newest = self.newest.lock().await;

@@ -12,8 +12,8 @@ use super::{Caller, CommitResults, CoordinatorRequests, unexpected_response};
 use crate::audit::{AdminChange, partition_offsets};
 
 impl CoordinatorRequests {
-    /// Lets a member join a share group, stay in it or leave it, and returns its assignment. Fails if the caller may not
-    /// see a topic that the heartbeat names, and with `GroupIdNotFound` for the id of a consumer group.
+    /// Lets a member join a share group, stay in it or leave it, and returns its assignment. Fails if the caller may
+    /// not see a topic that the heartbeat names, and with `GroupIdNotFound` for the id of a consumer group.
     pub async fn share_heartbeat(&self, caller: &Caller, heartbeat: Heartbeat) -> Result<HeartbeatReply, RequestError> {
         self.check_heartbeat(caller, &heartbeat)?;
         let group = heartbeat.group.clone();

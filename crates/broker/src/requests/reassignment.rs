@@ -48,8 +48,8 @@ fn describe_move(
 
 impl AdminRequests {
     /// Begins to move replicas to other brokers, or cancels moves. Each partition is accepted or rejected individually.
-    /// `planned` has the basis of each move that a plan has proposed. With `allow_replication_factor_change`, partitions
-    /// may get more or fewer replicas (KIP-860).
+    /// `planned` has the basis of each move that a plan has proposed. With `allow_replication_factor_change`,
+    /// partitions may get more or fewer replicas (KIP-860).
     pub async fn reassign_partitions(
         &self,
         caller: &Caller,
@@ -94,8 +94,8 @@ impl AdminRequests {
         Ok(moving.collect())
     }
 
-    /// Plans moves that take all replicas away from the brokers in `leaving`. If it is empty, plans moves that balance the
-    /// cluster. Moves nothing.
+    /// Plans moves that take all replicas away from the brokers in `leaving`. If it is empty, plans moves that balance
+    /// the cluster. Moves nothing.
     pub async fn plan_reassignments(
         &self,
         caller: &Caller,
@@ -131,7 +131,8 @@ impl AdminRequests {
         responses.into_iter().filter_map(disks).collect()
     }
 
-    /// Drains a broker, or ends that. A drained broker gets no new replicas, and leads only what no other broker can lead.
+    /// Drains a broker, or ends that. A drained broker gets no new replicas, and leads only what no other broker can
+    /// lead.
     pub async fn set_broker_drained(
         &self,
         caller: &Caller,

@@ -174,8 +174,8 @@ impl CoordinatorRequests {
 
     /// Lists the transactional ids that this broker coordinates, as far as the caller may see them.
     ///
-    /// Fails while one of its coordinators is loading or unavailable, as Kafka does (KIP-664). Otherwise a tool would take
-    /// the transactions of that coordinator for hanging ones.
+    /// Fails while one of its coordinators is loading or unavailable, as Kafka does (KIP-664). Otherwise a tool would
+    /// take the transactions of that coordinator for hanging ones.
     pub async fn list_transactions(&self, caller: &Caller) -> Result<ListedTransactions, RequestError> {
         let responses = self.coordinators.transactions.call_all(|| Request::ListTransactions).await;
         let (_, partition_count) = self.coordinators.transactions.led_partitions();

@@ -121,9 +121,9 @@ impl Drop for BatchCache {
 }
 
 impl LedSharePartition {
-    /// Reads committed batches. The first span has `offset`. Returns none if the log can't be read there now, but may be
-    /// later: behind an open transaction, at a new leader, while files are replaced, or, without a
-    /// `download_wait`, while records come from the bucket.
+    /// Reads committed batches. The first span has `offset`. Returns none if the log can't be read there now, but may
+    /// be later: behind an open transaction, at a new leader, while files are replaced, or, without a `download_wait`,
+    /// while records come from the bucket.
     pub(super) async fn read(
         &self,
         offset: Offset,

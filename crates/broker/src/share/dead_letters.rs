@@ -1,10 +1,10 @@
 //! Writes the dead letters of a share-partition (KIP-1191).
 //!
-//! A record is finished only after its dead letter is committed. A failed write is retried forever, so a dead letter can
-//! arrive twice, and is never dropped (Q6).
+//! A record is finished only after its dead letter is committed. A failed write is retried forever, so a dead letter
+//! can arrive twice, and is never dropped (Q6).
 //!
-//! Dead letters are written for their owner, who has set the dead-letter topic. They wait while the owner lacks `Read` on
-//! the original's topic or `Write` on the dead-letter topic, and count against the owner's `producer_byte_rate`.
+//! Dead letters are written for their owner, who has set the dead-letter topic. They wait while the owner lacks `Read`
+//! on the original's topic or `Write` on the dead-letter topic, and count against the owner's `producer_byte_rate`.
 
 use std::convert::Infallible;
 use std::ops::ControlFlow;
@@ -129,7 +129,8 @@ impl LedSharePartition {
         Ok(count)
     }
 
-    /// Returns the owner of the dead letters, if they have one. Fails if the owner may not copy from `source` to `target`.
+    /// Returns the owner of the dead letters, if they have one. Fails if the owner may not copy from `source` to
+    /// `target`.
     fn authorize_owner(
         &self,
         image: &ClusterImage,

@@ -176,8 +176,8 @@ impl LedSharePartition {
         Now { elapsed: self.shares.clock.now(), wall: self.shares.clock.cluster_timestamp() }
     }
 
-    /// Returns the time by which the cluster's clock is behind this broker's, because heartbeats take time. A difference
-    /// of more than a second means that this broker's clock is wrong.
+    /// Returns the time by which the cluster's clock is behind this broker's, because heartbeats take time. A
+    /// difference of more than a second means that this broker's clock is wrong.
     fn clock_lag(&self, now: Now) -> Duration {
         let lag_ms = self.shares.clock.timestamp().get().saturating_sub(now.wall.get());
         Duration::from_millis(lag_ms.clamp(0, 1000).unsigned_abs())
@@ -247,7 +247,8 @@ impl LedSharePartition {
         {
             tracing::warn!(
                 group = %self.group, partition = %self.partition.tp(), records, %log_start, held_back,
-                "records were deleted before a queue had finished them; keep records for longer than any backlog or delay"
+                "records were deleted before a queue had finished them; keep records for longer than any backlog or \
+                 delay"
             );
         }
     }

@@ -136,8 +136,8 @@ impl ShareRequests {
         partition_error(error, &self.partitions().image())
     }
 
-    /// Returns the share-partition of the current leader epoch, and begins to load it if necessary. Fails if this broker
-    /// does not lead the partition, or if the caller has its share of the share-partitions.
+    /// Returns the share-partition of the current leader epoch, and begins to load it if necessary. Fails if this
+    /// broker does not lead the partition, or if the caller has its share of the share-partitions.
     fn find(
         self: &Arc<Self>,
         caller: &Caller,
@@ -194,8 +194,8 @@ impl ShareRequests {
 
     /// Delivers finished records of a group again. Returns once that is durable, with the offsets at which the log has
     /// no record for the group. Fails with `Throttled` if the window has no room, and with `Conflict` while the dead
-    /// letter of one of the records is being written. With `stops_at_missing`, only the offsets that are listed before the
-    /// first missing one are delivered.
+    /// letter of one of the records is being written. With `stops_at_missing`, only the offsets that are listed before
+    /// the first missing one are delivered.
     pub async fn redrive(
         self: &Arc<Self>,
         caller: &Caller,

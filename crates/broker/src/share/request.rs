@@ -30,8 +30,8 @@ pub struct ShareFetch {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareFetchFrom {
     pub partition: TopicPartition,
-    /// The offsets that the member still works on. The first fetch of a session in a leader epoch ends the member's locks
-    /// on all others.
+    /// The offsets that the member still works on. The first fetch of a session in a leader epoch ends the member's
+    /// locks on all others.
     pub held: Vec<Offset>,
 }
 

@@ -186,8 +186,8 @@ impl ShareSession {
         partitions.map(find).collect()
     }
 
-    /// Applies acknowledgements. Waits only for share-partitions that are being loaded. A fetch that follows immediately has
-    /// its locks stored by the same save.
+    /// Applies acknowledgements. Waits only for share-partitions that are being loaded. A fetch that follows
+    /// immediately has its locks stored by the same save.
     ///
     /// Fails as a whole, without any effect, if the caller may not read the group or the session has ended.
     pub async fn acknowledge(

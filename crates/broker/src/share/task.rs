@@ -71,8 +71,8 @@ pub(super) fn run(led: Arc<LedSharePartition>) -> impl Future<Output = ()> {
 }
 
 impl LedSharePartition {
-    /// Serves until the share-partition ends. Then gives the last changes time to be saved: the next leader may not have
-    /// opened the state yet, and would otherwise deliver acknowledged records again.
+    /// Serves until the share-partition ends. Then gives the last changes time to be saved: the next leader may not
+    /// have opened the state yet, and would otherwise deliver acknowledged records again.
     async fn serve_then_flush(&self) {
         self.end(tokio::select! {
             biased;

@@ -7,8 +7,8 @@
 //!   were reported. The controller may let this broker lead from then on.
 //! - The broker is never unfenced unless each of its data directories says that it is in use in this run. At the next
 //!   start, a data directory that does not say so would count as an older backup, and its logs as lost.
-//! - A stop does not interrupt an image. So the shutdown closes every log that was opened, and the next start misses none
-//!   of the logs that this run had begun to create.
+//! - A stop does not interrupt an image. So the shutdown closes every log that was opened, and the next start misses
+//!   none of the logs that this run had begun to create.
 
 use std::sync::Arc;
 use std::time::Duration;

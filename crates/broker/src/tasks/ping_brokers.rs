@@ -1,8 +1,8 @@
 //! Pings the other brokers at their port for nodes.
 //!
-//! Followers notice a leader that they can't reach. Only pings notice a broker that leads nothing, such as one whose name
-//! still resolves to its old address. The controllers then keep leadership away from it, and findings name it.
-//! A broker without controllers learns from the responses whether it is [isolated](crate::controller_link::Isolation).
+//! Followers notice a leader that they can't reach. Only pings notice a broker that leads nothing, such as one whose
+//! name still resolves to its old address. The controllers then keep leadership away from it, and findings name it. A
+//! broker without controllers learns from the responses whether it is [isolated](crate::controller_link::Isolation).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Reports to the controllers how busy the partitions are that this broker leads, so that busy ones are led by different
-//! brokers.
+//! Reports to the controllers how busy the partitions are that this broker leads, so that busy ones are led by
+//! different brokers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,8 +45,8 @@ struct AverageTraffic {
 }
 
 impl TrafficAverages {
-    /// Ends a period. `led` has the bytes of each partition, counted from the start of the process. Returns `None` for the
-    /// first period, because there is nothing to compare the bytes with.
+    /// Ends a period. `led` has the bytes of each partition, counted from the start of the process. Returns `None` for
+    /// the first period, because there is nothing to compare the bytes with.
     ///
     /// A partition counts from the second period on in which this broker leads it.
     fn end_period(&mut self, led: impl Iterator<Item = (TopicPartition, u64)>, now: Duration) -> Option<BrokerTraffic> {

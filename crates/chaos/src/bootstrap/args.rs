@@ -37,7 +37,9 @@ pub struct BootstrapArgs {
     pub topic_config: Vec<(String, String)>,
     /// The nodes that faults hit, separated by commas, by the names that the commands need. Without them there are no
     /// faults.
-    #[arg(long, value_delimiter = ',', value_parser = clap::builder::NonEmptyStringValueParser::new(), value_name = "LIST")]
+    #[arg(
+        long, value_delimiter = ',', value_parser = clap::builder::NonEmptyStringValueParser::new(), value_name = "LIST"
+    )]
     nodes: Vec<String>,
     /// The shell command that kills the node {node}.
     #[arg(long, requires_all = ["nodes", "start"], value_parser = parse_command, value_name = "COMMAND")]
@@ -52,7 +54,13 @@ pub struct BootstrapArgs {
     #[arg(long, requires = "pause", value_parser = parse_command, value_name = "COMMAND")]
     resume: Option<String>,
     /// The most nodes that are down at the same time.
-    #[arg(long, default_value = "1", requires = "nodes", value_parser = clap::value_parser!(u16).range(1..), value_name = "NUMBER")]
+    #[arg(
+        long,
+        default_value = "1",
+        requires = "nodes",
+        value_parser = clap::value_parser!(u16).range(1..),
+        value_name = "NUMBER"
+    )]
     down_at_once: u16,
     /// Connect by TLS, and trust the CAs of the operating system. The other options for TLS imply this one.
     #[arg(long)]

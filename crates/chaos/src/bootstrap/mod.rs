@@ -30,7 +30,8 @@ use crate::{Chaos, Failure, Outcome, ROUND_MIN, say};
 const UNFINISHED: u8 = 4;
 /// The average pause between two bursts of a writer. It gives about 100 records a second in each workload.
 const PACE: Duration = Duration::from_millis(50);
-/// A sign of progress that is missing after `--heals-within` gets this much longer, because its step may just have begun.
+/// A sign of progress that is missing after `--heals-within` gets this much longer, because its step may just have
+/// begun.
 const RECOVERY_GRACE: Duration = Duration::from_secs(3);
 /// The patience for deleting groups, and then topics, after a round that did not end well. It outlasts a session.
 const HURRIED_PATIENCE: Duration = Duration::from_secs(7);

@@ -63,7 +63,8 @@ fn is_about_mirror(finding: &Finding) -> bool {
 }
 
 /// Returns whether the cluster serves its clients, and nothing threatens to change that. A consumer group that is
-/// stuck is the problem of its application, and a mirror depends on another cluster. An upgrade need not wait for either.
+/// stuck is the problem of its application, and a mirror depends on another cluster. An upgrade need not wait for
+/// either.
 pub fn is_healthy(explanation: &Explanation) -> bool {
     let is_elsewhere = |finding| is_about_group(finding) || is_about_mirror(finding) || is_local(finding);
     explanation.findings.iter().all(|finding| !is_serious(finding) || is_elsewhere(finding))

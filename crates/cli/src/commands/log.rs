@@ -383,7 +383,11 @@ fn record_text(record: &Record) -> String {
 }
 
 fn record_json(record: &Record) -> Value {
-    let header = |header: &highwater_record::Header| json!({"name": header.name_str(), "value": json_bytes(header.value.as_ref())});
+    let header = |header: &highwater_record::Header| {
+        json!({
+            "name": header.name_str(), "value": json_bytes(header.value.as_ref())
+        })
+    };
     json!({
         "kind": "record",
         "offset": record.offset,

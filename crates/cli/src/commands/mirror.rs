@@ -22,9 +22,9 @@ use crate::output::{format_rate, print_line};
 
 /// Mirror topics and groups from another cluster, with each record at its old offset.
 ///
-/// The source is Apache Kafka 2.8 or later, or another Highwater. Its address and credentials are in the file NAME.toml in
-/// the directory mirror.sources_dir of every broker. `status` needs permission to describe the cluster, and the other
-/// commands need permission to alter it.
+/// The source is Apache Kafka 2.8 or later, or another Highwater. Its address and credentials are in the file NAME.toml
+/// in the directory mirror.sources_dir of every broker. `status` needs permission to describe the cluster, and the
+/// other commands need permission to alter it.
 #[derive(Debug, Args)]
 pub struct Mirror {
     #[command(subcommand)]
@@ -114,8 +114,8 @@ struct Restart {
 
 /// Delete a mirror. Its promoted topics stay.
 ///
-/// The offsets of groups are not copied any more, so delete a mirror once all groups have moved. Fences stay at the source.
-/// Fails if the source has records or offsets that would be left behind.
+/// The offsets of groups are not copied any more, so delete a mirror once all groups have moved. Fences stay at the
+/// source. Fails if the source has records or offsets that would be left behind.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   highwater mirror delete old                         # after the cut-over

@@ -68,8 +68,8 @@ pub struct Produce {
     /// One key for all records, which then go to one partition. --key-field gives each record its own.
     #[arg(long, value_name = "TEXT", conflicts_with_all = ["key_separator", "format"])]
     key: Option<String>,
-    /// Take the key of each record from this field of its JSON value, as in customer.id. If the field is null or absent,
-    /// the record has no key.
+    /// Take the key of each record from this field of its JSON value, as in customer.id. If the field is null or
+    /// absent, the record has no key.
     #[arg(long, value_name = "FIELD", conflicts_with_all = ["key_separator", "key", "format"])]
     key_field: Option<String>,
     /// Produce one record with this value instead of reading input.
@@ -281,8 +281,8 @@ impl Produce {
         let is_field = |key: &&String| key_from_field(line, key).is_ok_and(|found| found.is_some());
         if let Some(key) = self.key.as_ref().filter(|_| self.value.is_none()).filter(is_field) {
             print_message(format!(
-                "warning: all records get the key {key:?}, and go to one partition; --key-field {key} takes each key from \
-                 that field"
+                "warning: all records get the key {key:?}, and go to one partition; --key-field {key} takes each key \
+                 from that field"
             ));
         }
     }

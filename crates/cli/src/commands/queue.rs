@@ -144,7 +144,8 @@ async fn find_queue(admin: &Admin, queue: &str) -> Outcome<Option<GroupDescripti
     };
     if is_consumer_group {
         return Err(Failure::failed(format!(
-            "{queue:?} is a consumer group, and a queue can't have the same name; `highwater group describe {}` shows it",
+            "{queue:?} is a consumer group, and a queue can't have the same name; `highwater group describe {}` shows \
+             it",
             quote(queue)
         )));
     }

@@ -60,8 +60,8 @@ struct SourceArgs {
     /// Source cluster ID, or backup name from `restore list`. Required if several backups match.
     #[arg(long, value_name = "CLUSTER_ID")]
     from: Option<String>,
-    /// Use the last catalog and snapshots before this time, such as 2026-01-31T12:00:00Z. Tiered topics keep their later
-    /// records, and also get those that were deleted since, if their objects are in the bucket.
+    /// Use the last catalog and snapshots before this time, such as 2026-01-31T12:00:00Z. Tiered topics keep their
+    /// later records, and also get those that were deleted since, if their objects are in the bucket.
     #[arg(long, value_name = "TIME", value_parser = |text: &str| utc::parse(text).map(TimestampMs::new))]
     before: Option<TimestampMs>,
     #[command(flatten)]
@@ -179,7 +179,8 @@ impl RestoreArgs {
         self.source.output.print(&document, |_| {
             let heads = ["topic", "#partitions", "#offsets", "last upload", "result"];
             format!(
-                "{}\nadded {} topic(s), {groups} group(s), {acls} ACL(s), {users} user(s) and {quotas} quota(s) from {}, as of {}",
+                "{}\nadded {} topic(s), {groups} group(s), {acls} ACL(s), {users} user(s) and {quotas} quota(s) from \
+                 {}, as of {}",
                 format_table(&heads, topics.iter().map(topic_row)),
                 topics.iter().filter(|topic| !topic.existed).count(),
                 backup.name,

@@ -42,8 +42,8 @@ pub struct Server {
     /// With --dev: listen on all addresses, and read Kafka's KAFKA_* variables. The container image sets this.
     #[arg(long, env = "HIGHWATER_CONTAINER", hide_short_help = true)]
     container: bool,
-    /// Wait until the configuration file exists and ends with a line break. For a container whose published port is known
-    /// only after its start.
+    /// Wait until the configuration file exists and ends with a line break. For a container whose published port is
+    /// known only after its start.
     #[arg(long, requires = "config", hide_short_help = true)]
     wait_for_config: bool,
     /// Exit immediately when standard input closes, so that the process does not outlive its parent.

@@ -281,8 +281,8 @@ fn describe_changed(topic: &highwater_client::TopicMetadata) -> TopicOut {
     let replicas = topic.replication_factor();
     if let Some(config) = config.filter(|config| config.needs_all_replicas(replicas)) {
         print_message(format!(
-            "warning: topic {}: with replication factor {replicas} and min.insync.replicas={}, writes with acks=all are \
-             rejected whenever one of its brokers restarts; use a replication factor above min.insync.replicas",
+            "warning: topic {}: with replication factor {replicas} and min.insync.replicas={}, writes with acks=all \
+             are rejected whenever one of its brokers restarts; use a replication factor above min.insync.replicas",
             topic.name, config.min_insync_replicas
         ));
     }

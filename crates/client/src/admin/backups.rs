@@ -1,4 +1,5 @@
-//! Backups in the bucket of tiered storage, and restores. The brokers read the bucket, so the client needs no access to it.
+//! Backups in the bucket of tiered storage, and restores. The brokers read the bucket, so the client needs no access to
+//! it.
 
 use std::time::Duration;
 
@@ -53,8 +54,8 @@ impl Admin {
         Ok(listed.await.map_err(AdminError::without_effect)?.backups.into_iter().map(Backup::from).collect())
     }
 
-    /// Restores the topic that has the name or id `topic` in a backup, without the offsets of its groups. Succeeds if it is
-    /// restored already. A topic with snapshots responds with retriable errors until they are loaded.
+    /// Restores the topic that has the name or id `topic` in a backup, without the offsets of its groups. Succeeds if
+    /// it is restored already. A topic with snapshots responds with retriable errors until they are loaded.
     pub async fn restore_topic(
         &self,
         topic: &str,
@@ -70,8 +71,8 @@ impl Admin {
         Ok(restored.await?.into())
     }
 
-    /// Restores the topics, groups, users, quotas and ACLs of another cluster. Keeps whatever this cluster has, so the call
-    /// can be repeated. A step that fails does not stop the others: see [`RestoredCluster::failures`].
+    /// Restores the topics, groups, users, quotas and ACLs of another cluster. Keeps whatever this cluster has, so the
+    /// call can be repeated. A step that fails does not stop the others: see [`RestoredCluster::failures`].
     pub async fn restore_cluster(&self, options: &RestoreOptions) -> Result<RestoredCluster, AdminError> {
         let backup = self.find_other_backup(&options.from, options.before).await?;
         // All steps use one catalog, also if the source writes a newer one meanwhile.
@@ -116,15 +117,16 @@ impl Admin {
         Ok(RestoredCluster { backup, topics, groups, acls, users, quotas, warnings, failures })
     }
 
-    /// Returns the backup of another cluster that `from` names, or the only one if `from` is empty. Fails if there is none, if
-    /// there are several, or if its catalog is corrupt.
+    /// Returns the backup of another cluster that `from` names, or the only one if `from` is empty. Fails if there is
+    /// none, if there are several, or if its catalog is corrupt.
     pub async fn find_other_backup(&self, from: &str, before: Option<TimestampMs>) -> Result<Backup, AdminError> {
         choose_backup(self.list_backups(from, before).await?, before)
             .map_err(|why| AdminError::new("find the backup", ErrorCode::InvalidRequest, why))
     }
 
-    /// Makes a restored topic the owner of its source's objects, so that it deletes them when they expire. Returns false if
-    /// the cluster has no topic of this name whose records were restored from the backup. The call can be repeated.
+    /// Makes a restored topic the owner of its source's objects, so that it deletes them when they expire. Returns
+    /// false if the cluster has no topic of this name whose records were restored from the backup. The call can be
+    /// repeated.
     pub async fn take_over(&self, topic: &str, options: &TakeOverOptions) -> Result<bool, AdminError> {
         let (what, TakeOverOptions { from, force, accept_loss }) =
             (format!("take over the objects of topic {topic:?}"), options.clone());
@@ -135,14 +137,14 @@ impl Admin {
             .is_owner)
     }
 
-    /// Writes a catalog, and begins to upload the committed records of `topics`, or of all topics if there are none. Call
-    /// [`continue_flush`](Self::continue_flush) until no upload is pending.
+    /// Writes a catalog, and begins to upload the committed records of `topics`, or of all topics if there are none.
+    /// Call [`continue_flush`](Self::continue_flush) until no upload is pending.
     pub async fn begin_flush(&self, topics: &[String]) -> Result<FlushProgress, AdminError> {
         self.flush_uploads(&v1::FlushUploadsRequest { topics: topics.to_vec(), pending: Vec::new() }).await
     }
 
-    /// Returns those of the `pending` uploads that are still not complete, without waiting. After the last one, the broker
-    /// writes another catalog.
+    /// Returns those of the `pending` uploads that are still not complete, without waiting. After the last one, the
+    /// broker writes another catalog.
     pub async fn continue_flush(&self, pending: Vec<PendingUpload>) -> Result<Vec<PendingUpload>, AdminError> {
         if pending.is_empty() {
             return Ok(pending);

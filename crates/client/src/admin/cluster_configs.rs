@@ -17,7 +17,8 @@ pub struct ClusterConfigEntry {
     pub key: String,
     /// The value in force.
     pub value: String,
-    /// True if the value is set for the cluster. False if it is the default, or a setting of the broker that has responded.
+    /// True if the value is set for the cluster. False if it is the default, or a setting of the broker that has
+    /// responded.
     pub overridden: bool,
     /// A description of the config.
     pub help: String,

@@ -156,11 +156,11 @@ impl Admin {
         coordinator.call(&what, self.deadline(), crate::admin::is_not_applied, send).await.map(drop)
     }
 
-    /// Removes a member from a consumer group, so that its partitions are reassigned before its session expires. A member
-    /// that still runs joins again. Needs Read on the group.
+    /// Removes a member from a consumer group, so that its partitions are reassigned before its session expires. A
+    /// member that still runs joins again. Needs Read on the group.
     ///
-    /// Fails with [`ErrorCode::UnknownMemberId`] if the member has left, and with [`ErrorCode::InvalidRequest`] if it is
-    /// neither static nor uses the classic protocol.
+    /// Fails with [`ErrorCode::UnknownMemberId`] if the member has left, and with [`ErrorCode::InvalidRequest`] if it
+    /// is neither static nor uses the classic protocol.
     pub async fn remove_group_member(&self, group: &str, member: &MemberDescription) -> Result<(), AdminError> {
         let what = format!("remove member {:?} from group {group:?}", member.member_id);
         let (instance_id, member_id) = match &member.instance_id {
@@ -265,8 +265,8 @@ impl Admin {
         Ok(new.into_iter().map(|offset| (offset.partition, offset.position.offset)).collect())
     }
 
-    /// Returns the position after the last record of `epoch` or an earlier one (KIP-320). `None`: the partition never had that
-    /// epoch. Needs the partition's leader.
+    /// Returns the position after the last record of `epoch` or an earlier one (KIP-320). `None`: the partition never
+    /// had that epoch. Needs the partition's leader.
     pub async fn end_of_epoch(
         &self,
         topic: &str,
@@ -278,8 +278,8 @@ impl Admin {
         crate::epochs::end_of_epoch(&self.client, topic, TopicPartition::new(known.id, partition), epoch).await
     }
 
-    /// Sets the leader epoch of each offset to that of the record before it. Consumers that begin there then notice if the log
-    /// is truncated below the offset (KIP-320). Needs the leaders of these partitions.
+    /// Sets the leader epoch of each offset to that of the record before it. Consumers that begin there then notice if
+    /// the log is truncated below the offset (KIP-320). Needs the leaders of these partitions.
     pub async fn find_leader_epochs(&self, offsets: &mut [OffsetToCommit]) -> Result<(), AdminError> {
         for offset in offsets {
             offset.position.leader_epoch =

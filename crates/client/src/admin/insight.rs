@@ -85,7 +85,8 @@ impl Admin {
         Ok(response.events.into_iter().map(ClusterEvent::from).collect())
     }
 
-    /// Returns the sizes and rates of all brokers, topics, groups and clients. Needs permission to describe the cluster.
+    /// Returns the sizes and rates of all brokers, topics, groups and clients. Needs permission to describe the
+    /// cluster.
     pub async fn activity(&self) -> Result<Activity, AdminError> {
         let send =
             |channel| async move { insight_client(channel).describe_activity(v1::DescribeActivityRequest {}).await };

@@ -33,7 +33,8 @@ pub struct PartitionLag {
     /// The id of the member that has the partition, if any.
     pub member: Option<String>,
     /// True if the member has committed nothing for much longer than usual, and for at least
-    /// `broker.progress_time_max_ms`, although a record has been waiting for that long. Only [`Admin::group_lag`] determines this.
+    /// `broker.progress_time_max_ms`, although a record has been waiting for that long. Only [`Admin::group_lag`]
+    /// determines this.
     pub is_stalled: bool,
 }
 

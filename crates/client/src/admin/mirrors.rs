@@ -1,5 +1,5 @@
-//! Mirrors, which copy topics and groups from another cluster, the source. The brokers call the source, so the client needs
-//! no access to it.
+//! Mirrors, which copy topics and groups from another cluster, the source. The brokers call the source, so the client
+//! needs no access to it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -85,7 +85,8 @@ setters!(MirrorAlteration { topics: Option<String>, exclude: Option<String>, gro
 pub struct CutOverOptions {
     /// The topics to promote. Empty: all that are not promoted.
     pub topics: Vec<String>,
-    /// Creates no ACL that denies writes at the source. Records are then lost unless all producers have left the source.
+    /// Creates no ACL that denies writes at the source. Records are then lost unless all producers have left the
+    /// source.
     pub skip_fence: bool,
     /// Cuts over even if the source has received records in the last 10 s.
     pub force: bool,
@@ -95,11 +96,13 @@ pub struct CutOverOptions {
     pub timeout: Option<Duration>,
 }
 
-setters!(CutOverOptions { topics: Vec<String>, skip_fence: bool, force: bool, accept_loss: bool, timeout: Option<Duration> });
+setters!(CutOverOptions {
+    topics: Vec<String>, skip_fence: bool, force: bool, accept_loss: bool, timeout: Option<Duration>
+});
 
 impl Admin {
-    /// Creates a mirror, and returns what it copies and what it does not. Each broker tries the source first, which can take
-    /// a minute.
+    /// Creates a mirror, and returns what it copies and what it does not. Each broker tries the source first, which can
+    /// take a minute.
     ///
     /// This and the other requests about mirrors need the permission `Alter` on the cluster, unless they say otherwise.
     pub async fn create_mirror(&self, mirror: NewMirror) -> Result<MirrorPlan, AdminError> {
@@ -193,7 +196,8 @@ impl Admin {
     }
 
     /// Promotes topics as they are, without a call to the source. They never get the records that were not copied yet.
-    /// Without `topics`, promotes all, and admits the members of all groups. Returns the status just before the last attempt.
+    /// Without `topics`, promotes all, and admits the members of all groups. Returns the status just before the last
+    /// attempt.
     ///
     /// Fails if the mirror knows of a loss, unless `accept_loss` is set. See [`MirrorStatus::losses_of`].
     pub async fn fail_over_mirror(
@@ -240,8 +244,8 @@ impl Admin {
         found.acls.into_iter().map(|acl| acl.try_into().map_err(|error| unreadable(&what, &error))).collect()
     }
 
-    /// Compares the records of a partition with the source's. Its leader reads both logs, so the call has no timeout. It
-    /// begins again if the leader changes.
+    /// Compares the records of a partition with the source's. Its leader reads both logs, so the call has no timeout.
+    /// It begins again if the leader changes.
     pub async fn verify_mirror_partition(
         &self,
         name: &str,

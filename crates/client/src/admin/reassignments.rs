@@ -137,8 +137,8 @@ impl Admin {
         Ok(MovePlan { moves: response.moves.into_iter().map(planned).collect::<Result<_, AdminError>>()?, impossible })
     }
 
-    /// Drains a broker for maintenance or removal, or ends that. A drained broker keeps its replicas. It gets no new ones,
-    /// and leads only partitions that no other broker can lead.
+    /// Drains a broker for maintenance or removal, or ends that. A drained broker keeps its replicas. It gets no new
+    /// ones, and leads only partitions that no other broker can lead.
     pub async fn set_broker_drained(&self, broker: BrokerId, drained: bool) -> Result<(), AdminError> {
         let request = v1::SetBrokerDrainedRequest { broker_id: broker.get(), drained };
         let send = |channel| async move { admin_client(channel).set_broker_drained(request).await };

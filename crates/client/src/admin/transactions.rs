@@ -82,7 +82,8 @@ pub struct HangingTransaction {
 }
 
 impl Admin {
-    /// Returns all transactional ids. Asks every broker. Fails if a coordinator is unavailable until the request timeout.
+    /// Returns all transactional ids. Asks every broker. Fails if a coordinator is unavailable until the request
+    /// timeout.
     pub async fn list_transactions(&self) -> Result<Vec<TransactionDescription>, AdminError> {
         let responses = self.ask_coordinators().await?;
         let each = responses.into_iter().flat_map(|(broker, response)| {
@@ -239,8 +240,8 @@ fn check_complete(responses: &[(BrokerId, v1::ListTransactionsResponse)]) -> Res
     let why = match count.map(|count| (0..count).find(|partition| !listed.contains(partition))) {
         Some(None) => return Ok(()),
         Some(Some(partition)) => format!(
-            "no broker coordinates partition {partition} of {TRANSACTIONS_TOPIC} now, so an open transaction may only seem \
-             to hang; try again once that partition has a leader"
+            "no broker coordinates partition {partition} of {TRANSACTIONS_TOPIC} now, so an open transaction may only \
+             seem to hang; try again once that partition has a leader"
         ),
         None => "no broker is online".to_owned(),
     };

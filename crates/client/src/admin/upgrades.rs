@@ -20,8 +20,8 @@ impl Admin {
     /// Raises the cluster's feature level (KIP-584) to that of its nodes, which enables the features of a new release.
     /// After that, no node can be rolled back. With `validate_only`, returns the same result and changes nothing.
     ///
-    /// Fails with [`InvalidRequest`](crate::ErrorCode::InvalidRequest) while some nodes run an older release. The message
-    /// names them.
+    /// Fails with [`InvalidRequest`](crate::ErrorCode::InvalidRequest) while some nodes run an older release. The
+    /// message names them.
     pub async fn finalize_upgrade(&self, validate_only: bool) -> Result<FinalizedUpgrade, AdminError> {
         let request = v1::FinalizeUpgradeRequest { validate_only };
         let send = |channel| async move { admin_client(channel).finalize_upgrade(request).await };

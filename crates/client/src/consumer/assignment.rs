@@ -298,7 +298,8 @@ impl Assignment {
             .iter()
             .filter_map(|leader| self.brokers.get(leader))
             .for_each(|leader| leader.wake.notify_one());
-        // A broker fills its response in the order of the request, so a fixed order would starve the last partitions (KIP-74).
+        // A broker fills its response in the order of the request, so a fixed order would starve the last partitions
+        // (KIP-74).
         asked.sort_by_cached_key(|asked| {
             let partition = &self.partitions[&asked.id];
             (partition.buffered_bytes, partition.last_turn)

@@ -46,8 +46,8 @@ use crate::metadata::TopicMetadata;
 use crate::offsets::Retries;
 use crate::producer::PartitionNumber;
 
-/// A poll ends early once it has allocated this much for decompressed batches and for records. The limits of a poll do not
-/// bound that: a small record keeps its whole batch in memory, and a batch of 2 KiB can have 60 MiB.
+/// A poll ends early once it has allocated this much for decompressed batches and for records. The limits of a poll do
+/// not bound that: a small record keeps its whole batch in memory, and a batch of 2 KiB can have 60 MiB.
 const POLL_MEMORY_MAX: usize = 16 << 20;
 
 /// Reads the partitions that the application assigns to it. The records of a partition come in the order of their
@@ -112,8 +112,8 @@ impl Consumer {
     /// The start positions are determined before this returns. So with [`StartAt::End`], every record that is
     /// acknowledged afterwards is read. After an error, the previous assignment stays.
     ///
-    /// This call waits for an unavailable leader only with [`StartAt::End`]. Otherwise it makes one attempt, and the start
-    /// is looked up later. Until then the partition is [stalled](Self::stalled), and has no position.
+    /// This call waits for an unavailable leader only with [`StartAt::End`]. Otherwise it makes one attempt, and the
+    /// start is looked up later. Until then the partition is [stalled](Self::stalled), and has no position.
     ///
     /// # Cancel safety
     ///

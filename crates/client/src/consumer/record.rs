@@ -33,8 +33,8 @@ pub struct ConsumerRecord {
 }
 
 impl ConsumerRecord {
-    /// Returns about how many bytes the record takes in memory, without the rest of its batch. An empty header takes far
-    /// more there than in a batch.
+    /// Returns about how many bytes the record takes in memory, without the rest of its batch. An empty header takes
+    /// far more there than in a batch.
     pub fn memory_bytes(&self) -> usize {
         self.content_bytes() + self.overhead_bytes()
     }

@@ -38,8 +38,8 @@ pub struct StallTimeout {
 impl StallTimeout {
     /// Call this before each poll. `is_unfinished` selects the partitions whose records the caller still waits for.
     ///
-    /// Fails with [`ConsumeError::Unavailable`] if none of them has moved within the timeout. So all records that can be
-    /// read are returned first.
+    /// Fails with [`ConsumeError::Unavailable`] if none of them has moved within the timeout. So all records that can
+    /// be read are returned first.
     pub fn check(
         &mut self,
         consumer: &Consumer,

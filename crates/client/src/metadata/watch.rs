@@ -186,8 +186,8 @@ fn candidate_addresses(bootstrap: &[HostPort], image: &ClusterMetadata) -> Vec<H
 /// A metadata stream, with its first update.
 type OpenedStream = (v1::MetadataUpdate, UpdateStream);
 
-/// Opens a metadata stream to one broker, and waits for the first update. Fails with the status of the call and, if TLS is
-/// the cause, with its rejection.
+/// Opens a metadata stream to one broker, and waits for the first update. Fails with the status of the call and, if TLS
+/// is the cause, with its rejection.
 async fn open_stream(
     connector: &Connector,
     address: &HostPort,

@@ -6,8 +6,8 @@
 //! Invariants:
 //! - A partition is in the `active` set of its leader exactly if it has a leader, has batches, and has none in flight.
 //! - `unsettled` has the id of every batch that exists.
-//! - A partition has one series of sequence numbers in each session. A topic that leaves the metadata may not be deleted:
-//!   it comes back if an ACL had only hidden it. So it keeps its entry, or else its sessions are left.
+//! - A partition has one series of sequence numbers in each session. A topic that leaves the metadata may not be
+//!   deleted: it comes back if an ACL had only hidden it. So it keeps its entry, or else its sessions are left.
 
 mod append;
 mod topics;
@@ -31,7 +31,8 @@ use crate::producer::sessions::ends_session;
 use crate::producer::topic::TopicQueues;
 use crate::producer::{ProducerConfig, ProducerRecord};
 
-/// The place of a partition's queue in the accumulator. It is not given to another partition while a request refers to it.
+/// The place of a partition's queue in the accumulator. It is not given to another partition while a request refers to
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QueueIndex {
     pub topic: usize,
@@ -66,8 +67,8 @@ pub(crate) struct BrokerQueue {
 /// The result of appending a record.
 pub(crate) enum AppendResult {
     Accepted(Delivery),
-    /// The topic, or the partition that the record names, is new to this producer: wait for its metadata, and append the
-    /// record again.
+    /// The topic, or the partition that the record names, is new to this producer: wait for its metadata, and append
+    /// the record again.
     NeedsMetadata(ProducerRecord),
     Rejected(ProduceError),
 }

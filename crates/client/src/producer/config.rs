@@ -149,7 +149,8 @@ pub struct ProducerConfig {
     pub idle_timeout: Duration,
     /// The way in which a partition is chosen for records that name none.
     pub partitioning: Partitioning,
-    /// Returns the current [`tracing`] span as the value of a W3C `traceparent` header. `None` if nobody collects spans.
+    /// Returns the current [`tracing`] span as the value of a W3C `traceparent` header. `None` if nobody collects
+    /// spans.
     ///
     /// If this is set, the producer creates a span of each record, from [`send`](crate::Producer::send) to the
     /// acknowledgement, and adds the span to the record's headers. So the spans of brokers and consumers join the same

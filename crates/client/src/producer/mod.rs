@@ -160,7 +160,8 @@ impl Producer {
     }
 
     /// Waits until every record accepted before this call is settled. Their batches are sent without lingering. Fails
-    /// if a record of any clone has failed since the last flush of this one. So each task that flushes needs its own clone.
+    /// if a record of any clone has failed since the last flush of this one. So each task that flushes needs its own
+    /// clone.
     pub async fn flush(&self) -> Result<(), FlushError> {
         let known = self.known_failures.load(Ordering::Relaxed);
         self.wait_until_settled().await;

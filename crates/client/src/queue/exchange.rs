@@ -65,8 +65,8 @@ struct State {
 }
 
 impl State {
-    /// Returns whether a record has waited for half of its lock. Further fetches would acquire it again each time that the
-    /// lock expires, until it has used up its deliveries.
+    /// Returns whether a record has waited for half of its lock. Further fetches would acquire it again each time that
+    /// the lock expires, until it has used up its deliveries.
     fn is_application_behind(&self) -> bool {
         self.records.front().is_some_and(|Acquired { lock, .. }| lock.requested_at.elapsed() >= lock.duration / 2)
     }

@@ -112,8 +112,8 @@ impl Heartbeats {
         v1::GroupHeartbeatRequest { member_epoch: epoch.get(), number, ..self.request.clone() }
     }
 
-    /// Returns an error for a topic that does not exist, or lacks a leader. No request fails because of such a topic, so
-    /// the worker would wait for it in silence.
+    /// Returns an error for a topic that does not exist, or lacks a leader. No request fails because of such a topic,
+    /// so the worker would wait for it in silence.
     fn find_unreadable_topic(&self) -> Option<AdminError> {
         let image = self.client.image();
         self.request.subscription.iter().flat_map(|subscription| &subscription.topics).find_map(|name| {

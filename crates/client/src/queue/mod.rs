@@ -132,8 +132,8 @@ impl QueueWorker {
         self.exchange.stalls.lock().clone()
     }
 
-    /// Returns why this worker may lack partitions: the last heartbeat has failed, or one of its topics does not exist. The
-    /// worker keeps trying.
+    /// Returns why this worker may lack partitions: the last heartbeat has failed, or one of its topics does not exist.
+    /// The worker keeps trying.
     pub fn assignment_error(&self) -> Option<crate::AdminError> {
         self.exchange.assignment_error.lock().clone()
     }

@@ -3,9 +3,9 @@
 //! A waiting fetch can return as many records as it asks for, so it reserves them. Leaders without records must not
 //! reserve what a busy leader could use, and must still be asked.
 //!
-//! Example: the limit is 64, broker 1 has a backlog, and the brokers 2 and 3 are idle. Each of those has a waiting fetch
-//! for one record, and broker 1 gets the other 62. With a limit of 1, the three take turns. The brokers 2 and 3 are then
-//! asked without waiting, every [`IDLE_PAUSE`].
+//! Example: the limit is 64, broker 1 has a backlog, and the brokers 2 and 3 are idle. Each of those has a waiting
+//! fetch for one record, and broker 1 gets the other 62. With a limit of 1, the three take turns. The brokers 2 and 3
+//! are then asked without waiting, every [`IDLE_PAUSE`].
 
 use std::time::Duration;
 
@@ -77,7 +77,8 @@ mod tests {
 
     const LONG: Duration = Duration::from_millis(500);
 
-    /// Plans for leaders that are busy or not, in the order of their last fetches. Returns records and wait of each turn.
+    /// Plans for leaders that are busy or not, in the order of their last fetches. Returns records and wait of each
+    /// turn.
     fn turns(are_busy: &[bool], free: usize, limit: usize) -> Vec<(usize, Duration)> {
         let candidate = |(number, is_busy): (u32, &bool)| Candidate {
             broker: BrokerId::new(number),

@@ -119,7 +119,11 @@ impl Change for DeleteUser {
         let principal = Principal::user(&self.user);
         let acls = context.api().image().access.acls.iter().filter(|acl| acl.principal == principal).count();
         Ok(Preview::new(Tab::Access, format!("Delete user {}?", self.user), "Delete user", "/users")
-            .body(html! { p { "The user has " (count(acls, "ACL")) ". ACLs are kept, and apply to a new user with this name." } })
+            .body(html! {
+                p {
+                    "The user has " (count(acls, "ACL")) ". ACLs are kept, and apply to a new user with this name."
+                }
+            })
             .destructive("Clients with this user's password are disconnected, and can't authenticate again.")
             .warn_if(principal == context.caller.principal, "This is your own user.")
             .command(format!("highwater user delete {}", quote(&self.user))))

@@ -38,8 +38,8 @@ pub struct RedriveDeadLetters {
 }
 
 impl RedriveDeadLetters {
-    /// Returns the options of the redrive. Fails unless the viewer may read the dead-letter topic and the queue's visible
-    /// topics, so that a preview promises no more than the brokers will allow.
+    /// Returns the options of the redrive. Fails unless the viewer may read the dead-letter topic and the queue's
+    /// visible topics, so that a preview promises no more than the brokers will allow.
     async fn authorize_topics(&self, context: &PageContext) -> Result<Redrive, Problem> {
         let queue = self.queue.as_str();
         let config = context.api().image().share_config(&self.queue);
@@ -126,7 +126,9 @@ impl Change for RedriveDeadLetters {
         Ok(Preview::new(Tab::Queues, question, "Redrive", queue_link(queue))
             .body(html! {
                 (facts(rows))
-                p.after { "The original records are redelivered to this queue only, and their delivery counts are reset." }
+                p.after {
+                    "The original records are redelivered to this queue only, and their delivery counts are reset."
+                }
             })
             .warn_if(report.missing > 0, MISSING_ADVICE)
             .warn_if(examined == self.records_max, "The limit is reached, so more dead letters may remain.")
@@ -138,7 +140,8 @@ impl Change for RedriveDeadLetters {
         let redrive = self.authorize_topics(context).await?;
         let client = context.client().await?;
         let permit = context.wait_to_read().await?;
-        // The task outlives a request that is canceled. After an interrupted redrive, the next one would repeat records.
+        // The task outlives a request that is canceled. After an interrupted redrive, the next one would repeat
+        // records.
         let task = tokio::spawn(async move {
             let _permit = permit;
             let mut report = RedriveReport::default();

@@ -34,7 +34,8 @@ fn parse_count(form: &Params, name: &str) -> Result<u32, Problem> {
     number.ok_or_else(|| Problem::bad_entry(format!("Invalid number of {name} {text:?}: expected a positive integer.")))
 }
 
-/// Returns the path of a topic's page, or of the list. `Create` and `AlterConfigs` do not include the permission to see it.
+/// Returns the path of a topic's page, or of the list. `Create` and `AlterConfigs` do not include the permission to see
+/// it.
 fn page_of(context: &PageContext, topic: &str) -> String {
     if context.sees_topic(topic) { format!("/topics/{topic}") } else { "/topics".to_owned() }
 }

@@ -108,9 +108,9 @@ pub async fn download(
 
 /// Returns the records as JSON lines. Each is converted when the browser has taken the one before.
 ///
-/// `slot` is kept as long as the records, because slow browsers must not fill the memory. Both are dropped, and the body
-/// fails, after [`DOWNLOAD_SILENCE_MAX`] and when the viewer's session ends. A task does that, because a body that the
-/// browser does not read is not polled.
+/// `slot` is kept as long as the records, because slow browsers must not fill the memory. Both are dropped, and the
+/// body fails, after [`DOWNLOAD_SILENCE_MAX`] and when the viewer's session ends. A task does that, because a body that
+/// the browser does not read is not polled.
 fn json_lines(
     records: Vec<ConsumerRecord>,
     decoder: RecordDecoder,
@@ -218,7 +218,10 @@ mod tests {
         );
         assert_eq!(
             command("search=%24(rm)+%27+order.total=12&key=a%22"),
-            r#"highwater consume orders --tail 50 --key 'a"' --search '$(rm) '\'' order.total=12' --until-end --format json"#
+            concat!(
+                r#"highwater consume orders --tail 50 --key 'a"' --search '$(rm) '\'' order.total=12'"#,
+                " --until-end --format json"
+            )
         );
     }
 }

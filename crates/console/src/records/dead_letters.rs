@@ -50,7 +50,8 @@ pub struct DeadLetter {
     pub reason: Option<String>,
 }
 
-/// Returns the newest dead letters of `group` in `topic`, if the viewer may read it. They count against the viewer's quota.
+/// Returns the newest dead letters of `group` in `topic`, if the viewer may read it. They count against the viewer's
+/// quota.
 pub async fn newest(context: &PageContext, group: &str, topic: TopicName) -> DeadLetters {
     if !context.access().allows(&context.caller, Operation::Read, ResourceType::Topic, topic.as_str()) {
         return DeadLetters::NotAllowed;

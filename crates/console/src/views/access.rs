@@ -103,7 +103,11 @@ pub fn acls(acls: &[&Acl], params: &Params, may_change: bool) -> Markup {
 pub fn acl_table(acls: &[&Acl], may_delete: bool) -> Markup {
     html! {
         table {
-            thead { tr { th { "Principal" } th { "Permission" } th { "Resource" } @if may_delete { th.number { "Actions" } } } }
+            thead {
+                tr {
+                    th { "Principal" } th { "Permission" } th { "Resource" } @if may_delete { th.number { "Actions" } }
+                }
+            }
             tbody {
                 @for acl in acls {
                     tr {
@@ -187,7 +191,14 @@ pub fn quotas(quotas: &[(&QuotaEntity, QuotaKey, QuotaValue)], params: &Params, 
                 p.empty { "No quotas." }
             } @else {
                 table {
-                    thead { tr { th { "Entity" } th { "Quota" } th.number { "Limit" } @if may_change { th.number { "Actions" } } } }
+                    thead {
+                        tr {
+                            th { "Entity" }
+                            th { "Quota" }
+                            th.number { "Limit" }
+                            @if may_change { th.number { "Actions" } }
+                        }
+                    }
                     tbody {
                         @for (entity, key, value) in &quotas[paging.rows()] {
                             tr {

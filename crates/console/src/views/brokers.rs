@@ -89,8 +89,12 @@ pub fn broker_table(brokers: &[BrokerSummary]) -> Markup {
                         td.wide { (version(broker)) }
                         td.number { @if let Some(own) = own { (free_space(own)) } @else { "–" } }
                         td.number { (format_thousands(broker.leads as u64)) }
-                        td.number.wide.risk[own.is_some_and(|own| own.has_slow_disk)] { (or_dash(own.and_then(|own| own.fsync_p99), latency)) }
-                        td.number.wide.risk[own.is_some_and(|own| own.has_slow_produce)] { (or_dash(own.and_then(|own| own.produce_p99), latency)) }
+                        td.number.wide.risk[own.is_some_and(|own| own.has_slow_disk)] {
+                            (or_dash(own.and_then(|own| own.fsync_p99), latency))
+                        }
+                        td.number.wide.risk[own.is_some_and(|own| own.has_slow_produce)] {
+                            (or_dash(own.and_then(|own| own.produce_p99), latency))
+                        }
                     }
                 }
             }

@@ -60,7 +60,8 @@ pub fn column_toggles(path: &str, params: &Params) -> Markup {
         nav.toggles aria-label="Columns" {
             span { "Columns" }
             @for column in Column::ALL {
-                a id={ "column-" (column.name()) } href=(toggle(column)) aria-current=[chosen.contains(&column).then_some("true")] {
+                a id={ "column-" (column.name()) } href=(toggle(column))
+                    aria-current=[chosen.contains(&column).then_some("true")] {
                     (column.title())
                 }
             }

@@ -70,7 +70,9 @@ pub fn produce(topic: &str, has_registry: bool) -> Markup {
     let check = |name: &str, text: Markup| html! { label.check { input type="checkbox" name=(name); span { (text) } } };
     let encode = |part: &str| html! { "Encode " (part) " with the latest schema of " code { (topic) "-" (part) } };
     html! {
-        section.intro { (crumbs(&[("Topics", "/topics"), (topic, &format!("/topics/{topic}"))])) h1 { "Produce record" } }
+        section.intro {
+            (crumbs(&[("Topics", "/topics"), (topic, &format!("/topics/{topic}"))])) h1 { "Produce record" }
+        }
         section.close {
             form.line.narrow method="post" action="/record/produce" {
                 input type="hidden" name="topic" value=(topic);

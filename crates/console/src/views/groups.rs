@@ -93,7 +93,9 @@ impl GroupView<'_> {
                 (crumbs(&[("Groups", "/groups")]))
                 h1 { (group.id.as_str()) }
                 dl.stats {
-                    (stat("State", described.map_or(group_state(group.state), |described| described.group.state.as_str())))
+                    (stat(
+                        "State", described.map_or(group_state(group.state), |described| described.group.state.as_str())
+                    ))
                     (stat("Protocol", described.map_or("–", |described| described.group.protocol.name())))
                     (stat("Assignor", assignor.unwrap_or("–")))
                     (stat("Members", described.map_or(group.members as usize, |described| described.members.len())))
@@ -191,7 +193,13 @@ fn member_table(members: &[MemberDescription]) -> Markup {
         } @else {
             table {
                 thead {
-                    tr { th { "Client ID" } th { "Host" } th.wide { "Member ID" } th.wide { "Instance ID" } th { "Assignment" } }
+                    tr {
+                        th { "Client ID" }
+                        th { "Host" }
+                        th.wide { "Member ID" }
+                        th.wide { "Instance ID" }
+                        th { "Assignment" }
+                    }
                 }
                 tbody {
                     @for member in members.iter().take(ROWS) {
@@ -231,7 +239,11 @@ impl ResetView<'_> {
             }
             section.close {
                 table {
-                    thead { tr { th { "Partition" } th.number { "Current offset" } th.number { "New offset" } th { "Effect" } } }
+                    thead {
+                        tr {
+                            th { "Partition" } th.number { "Current offset" } th.number { "New offset" } th { "Effect" }
+                        }
+                    }
                     tbody {
                         @for it in self.planned {
                             tr {

@@ -104,10 +104,19 @@ impl OverviewView<'_> {
         html! {
             dl.stats.fixed {
                 (stat("Health", html! { span.(class) { (health) } small { (count(self.findings.len(), "finding")) } }))
-                (stat("Brokers", html! { a.risk[online < brokers] href="/brokers" { (online) " / " (brokers) } small { "online" } }))
-                (stat("Under-replicated", html! { span.risk[under_replicated > 0] { (format_thousands(under_replicated)) } (of_total) }))
+                (stat(
+                    "Brokers",
+                    html! { a.risk[online < brokers] href="/brokers" { (online) " / " (brokers) } small { "online" } }
+                ))
+                (stat(
+                    "Under-replicated",
+                    html! { span.risk[under_replicated > 0] { (format_thousands(under_replicated)) } (of_total) }
+                ))
                 (stat("Offline", html! { span.outage[offline > 0] { (format_thousands(offline)) } (of_total) }))
-                (stat("Throughput in", html! { (format_rate(traffic.bytes_in)) small { (format_rate(traffic.bytes_out)) " out" } }))
+                (stat(
+                    "Throughput in",
+                    html! { (format_rate(traffic.bytes_in)) small { (format_rate(traffic.bytes_out)) " out" } }
+                ))
                 (stat("Consumer lag", html! {
                     a href="/groups" { (or_dash((is_complete || lag > 0).then_some(lag), format_thousands)) }
                     small { @if is_complete { "in " (count(cluster.groups.len(), "group")) } @else { "incomplete" } }

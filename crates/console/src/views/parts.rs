@@ -271,7 +271,9 @@ pub fn traffic_plot(points: &[ByteRates]) -> Markup {
                 svg viewBox={ "0 0 " (PLOT_WIDTH) " " (PLOT_HEIGHT) } preserveAspectRatio="none" role="img"
                     aria-label="Throughput, last 15 minutes" {
                     path.area d={ (written) "L" (PLOT_WIDTH) " " (PLOT_HEIGHT) "L0 " (PLOT_HEIGHT) "Z" } {}
-                    @for y in [0.0, PLOT_HEIGHT / 2.0, PLOT_HEIGHT] { line.grid x1="0" x2=(PLOT_WIDTH) y1=(y) y2=(y) {} }
+                    @for y in [0.0, PLOT_HEIGHT / 2.0, PLOT_HEIGHT] {
+                        line.grid x1="0" x2=(PLOT_WIDTH) y1=(y) y2=(y) {}
+                    }
                     path.in d=(written) {}
                     path.out d=(path(|sample| sample.bytes_out)) {}
                 }

@@ -131,7 +131,14 @@ impl QueueView<'_> {
                 p.empty { "No records in flight." }
             } @else {
                 table {
-                    thead { tr { th { "Record" } th.number { "Deliveries" } th { "State" } @if self.may_release { th.number { "Actions" } } } }
+                    thead {
+                        tr {
+                            th { "Record" }
+                            th.number { "Deliveries" }
+                            th { "State" }
+                            @if self.may_release { th.number { "Actions" } }
+                        }
+                    }
                     tbody {
                         @for (row, record) in oldest {
                             tr {
@@ -202,7 +209,11 @@ impl QueueView<'_> {
             table {
                 thead {
                     tr {
-                        th { "Time" } th { "Original" } th.wide { "Key" } th.number.wide { "Deliveries" } th { "Reason" }
+                        th { "Time" }
+                        th { "Original" }
+                        th.wide { "Key" }
+                        th.number.wide { "Deliveries" }
+                        th { "Reason" }
                     }
                 }
                 tbody {
@@ -239,7 +250,9 @@ impl QueueView<'_> {
                     tbody {
                         @for worker in self.workers.iter().take(ROWS) {
                             tr {
-                                td.name { (worker.client_id) } td.name { (worker.host) } td.wide.mono.quiet { (worker.id) }
+                                td.name { (worker.client_id) }
+                                td.name { (worker.host) }
+                                td.wide.mono.quiet { (worker.id) }
                             }
                         }
                     }
@@ -308,7 +321,8 @@ fn pictures(rows: &[QueueRow<'_>]) -> Markup {
             }
         }
         p.after.small.quiet {
-            "Ready: includes unread records. Waiting: delayed, or blocked by key. Dead: since the leader loaded the queue."
+            "Ready: includes unread records. Waiting: delayed, or blocked by key. Dead: since the leader loaded the \
+             queue."
         }
     }
 }

@@ -11,7 +11,8 @@ use crate::params::{Params, link};
 
 /// The states in a picture, from left to right: the class that gives each its colour, and its name.
 const STATES: [(&str, &str); 4] = [("ready", "Ready"), ("locked", "Locked"), ("waiting", "Waiting"), ("dead", "Dead")];
-/// The least width of a state that has records, in percent. So 8 locked records can be seen beside a million ready ones.
+/// The least width of a state that has records, in percent. So 8 locked records can be seen beside a million ready
+/// ones.
 const WIDTH_MIN: f64 = 1.0;
 
 /// The number of records in each of the [`STATES`].
@@ -118,7 +119,10 @@ fn queue_table(queues: &[&QueueReport]) -> Markup {
         table.queues {
             thead {
                 tr {
-                    th { "Queue" } th { "Records" } (RecordCounts::headings()) th.number { "Lag" } th.number { "Workers" }
+                    th { "Queue" }
+                    th { "Records" }
+                    (RecordCounts::headings()) th.number { "Lag" }
+                    th.number { "Workers" }
                 }
             }
             tbody {

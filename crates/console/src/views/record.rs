@@ -77,13 +77,16 @@ impl RecordView {
                 Column::Offset => { a href=(page) { (self.offset) } }
                 Column::Size => { (format_bytes(self.value.length as u64)) }
                 Column::Key => { (preview(&self.key)) }
-                Column::Headers => { @for (name, value) in &self.headers { span.mono.quiet { (name) "=" } (preview(value)) " " } }
+                Column::Headers => {
+                    @for (name, value) in &self.headers { span.mono.quiet { (name) "=" } (preview(value)) " " }
+                }
                 Column::Value => { (preview(&self.value)) }
             }
         }
     }
 
-    /// The value, the headers and the rest. `page` is the address of the record's page, which shows more of a long value.
+    /// The value, the headers and the rest. `page` is the address of the record's page, which shows more of a long
+    /// value.
     pub fn content(&self, page: Option<&str>) -> Markup {
         html! {
             div.content {
@@ -97,7 +100,9 @@ impl RecordView {
                 dl.facts.small {
                     @if self.key.kind != BytesKind::Null {
                         dt { "Key" }
-                        dd { span.mono { (self.key.text) } @if let Some(it) = &self.key.encoding { " " small { (it) } } }
+                        dd {
+                            span.mono { (self.key.text) } @if let Some(it) = &self.key.encoding { " " small { (it) } }
+                        }
                     }
                     @for (name, value) in &self.headers {
                         dt { "Header " code { (name) } }
@@ -122,7 +127,9 @@ impl RecordView {
         };
         html! {
             section.intro {
-                (crumbs(&[("Topics", "/topics"), (&self.topic, &format!("/topics/{}", self.topic)), ("Records", &list)]))
+                (crumbs(&[
+                    ("Topics", "/topics"), (&self.topic, &format!("/topics/{}", self.topic)), ("Records", &list)
+                ]))
                 h1 { "Partition " (self.partition) ", offset " (self.offset) }
                 p { "Timestamp (UTC): " (time(self.timestamp, now)) }
                 @if asked != self.offset {

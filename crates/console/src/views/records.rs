@@ -50,7 +50,9 @@ impl RecordsView<'_> {
                 @for note in &self.notes { p.small.risk.note { (rich_text(note)) } }
                 div.records {
                     @if !self.records.is_empty() {
-                        div.heading { @for column in Column::chosen(self.params) { span.(column.name()) { (column.title()) } } }
+                        div.heading {
+                            @for column in Column::chosen(self.params) { span.(column.name()) { (column.title()) } }
+                        }
                     }
                     @for record in self.records { (record.row(self.now, self.params)) }
                 }
@@ -96,7 +98,11 @@ impl RecordsView<'_> {
     }
 
     fn format_choice(&self, label: &str, name: &str) -> Markup {
-        let option = |value: &str, text: &str| html! { option value=(value) selected[self.params.get(name) == value] { (text) } };
+        let option = |value: &str, text: &str| {
+            html! {
+                option value=(value) selected[self.params.get(name) == value] { (text) }
+            }
+        };
         html! {
             label {
                 (label)

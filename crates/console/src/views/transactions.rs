@@ -60,7 +60,8 @@ fn row(transaction: &TransactionDescription, now: TimestampMs) -> Markup {
             td.number { (or_dash(open_for, format_duration)) }
             td.number.wide { (format_duration(transaction.timeout)) }
             td.wide {
-                @for (index, (topic, partition)) in transaction.partitions.iter().take(PARTITIONS_SHOWN_MAX).enumerate() {
+                @for (index, (topic, partition)) in transaction.partitions.iter().take(PARTITIONS_SHOWN_MAX)
+                    .enumerate() {
                     @if index > 0 { ", " }
                     a href={ "/topics/" (topic) } { (topic) "-" (partition) }
                 }

@@ -49,7 +49,8 @@ pub(super) struct ActiveTerm {
     balancing: Balancing,
     elections: ElectionTimer,
     probes: PortProbes,
-    /// The commands for the next entries: those of this controller itself, and those that did not fit into the last one.
+    /// The commands for the next entries: those of this controller itself, and those that did not fit into the last
+    /// one.
     own_commands: Vec<Proposal>,
     pauses: PauseDetector,
 }
@@ -139,7 +140,9 @@ impl ActiveTerm {
                 () = sleep_until(self.sessions.next_deadline()) => {
                     self.check_own_pause(controller);
                     // The successor has never heard these brokers, so it fences them if they are really gone.
-                    let are_silent = self.sessions.have_several_fallen_silent(&self.image, self.links.unanswered_pings(), Instant::now());
+                    let are_silent = self.sessions.have_several_fallen_silent(
+                        &self.image, self.links.unanswered_pings(), Instant::now()
+                    );
                     if are_silent && controller.hand_over_for_brokers().await {
                         return Err(Deposed);
                     }

@@ -77,7 +77,8 @@ impl LeaderLinks {
         &self.unreachable
     }
 
-    /// Notes the brokers that have not responded to the last ping of `broker`, in place of those that it reported before.
+    /// Notes the brokers that have not responded to the last ping of `broker`, in place of those that it reported
+    /// before.
     pub(super) fn set_unanswered_pings(&mut self, broker: BrokerId, silent: &BTreeSet<BrokerId>) {
         self.unanswered_pings.retain(|(from, _)| *from != broker);
         self.unanswered_pings.extend(silent.iter().map(|to| (broker, *to)));

@@ -149,8 +149,8 @@ impl ActiveLoop {
             || is_quorum(membership, &self.peers.followers_within(silence_max))
     }
 
-    /// Waits for `work`, which needs the quorum, however long it takes. Returns `None` if at least `timeout` has passed,
-    /// and the quorum is silent.
+    /// Waits for `work`, which needs the quorum, however long it takes. Returns `None` if at least `timeout` has
+    /// passed, and the quorum is silent.
     async fn unless_quorum_is_silent<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
         let silence = async {
             tokio::time::sleep(timeout).await;

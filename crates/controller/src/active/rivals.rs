@@ -2,8 +2,8 @@
 //! time is an argument.
 //!
 //! A process that asks for an id in use is either the successor of a broker that has just died, or a *rival*. It is a
-//! rival if the broker goes on sending heartbeats. Both run at the same time then, and one lock guards the broker's data
-//! directories, so the rival has other ones.
+//! rival if the broker goes on sending heartbeats. Both run at the same time then, and one lock guards the broker's
+//! data directories, so the rival has other ones.
 //!
 //! **Example**: broker 3 runs. At 0 s a process with an empty data directory asks for id 3, and is rejected. Broker 3
 //! sends further heartbeats. At 10 s broker 3 stops, and is fenced. The other process is still rejected, and at 15 s

@@ -1,4 +1,5 @@
-//! Keeps a leader or a candidate in its role while Raft's own calls are slow, because of a disk, their size or distance.
+//! Keeps a leader or a candidate in its role while Raft's own calls are slow, because of a disk, their size or
+//! distance.
 //!
 //! openraft 0.9 sends nothing while it writes, and only one call at a time to each follower. Longer election timeouts
 //! would hide that, but delay each failover. So a controller that waits sends keep-alives, which need no disk at either

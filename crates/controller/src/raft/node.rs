@@ -150,8 +150,8 @@ fn raft_config(config: &ControllerConfig) -> Result<openraft::Config, StartError
     let lease_ms = config.settings.election_timeout_max_ms;
     let raft = openraft::Config {
         cluster_name: "highwater".to_owned(),
-        // openraft uses the first as the lease, and requires descending values. The others are the timeouts of its calls,
-        // which `SeededRuntime` ignores.
+        // openraft uses the first as the lease, and requires descending values. The others are the timeouts of its
+        // calls, which `SeededRuntime` ignores.
         election_timeout_max: lease_ms,
         election_timeout_min: lease_ms.saturating_sub(1),
         heartbeat_interval: lease_ms.saturating_sub(2),

@@ -74,8 +74,8 @@ impl AsyncRuntime for SeededRuntime {
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
         Tokio::sleep_until(deadline)
     }
-    /// openraft gives its calls no more time than a leader's lease, although they wait for a disk. So this is only a last
-    /// resort, and [`super::network`] ends each call after a silence.
+    /// openraft gives its calls no more time than a leader's lease, although they wait for a disk. So this is only a
+    /// last resort, and [`super::network`] ends each call after a silence.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(_: Duration, future: F) -> Self::Timeout<R, F> {
         Tokio::timeout(Duration::from_secs(600), future)
     }

@@ -1,9 +1,10 @@
 //! Server-side assignors: they decide which member of a group reads which partition.
 //!
 //! An assignor is a pure function of the members' subscriptions, the current assignment, and the racks of members and
-//! replicas. In a consumer group, each partition with at least one subscriber is assigned to exactly one of its subscribers. Where several
-//! assignments are equally good, a member in the rack of a replica is preferred (KIP-881). Racks have no influence on
-//! the result if none are known, or if every member is in a rack of every partition's replicas.
+//! replicas. In a consumer group, each partition with at least one subscriber is assigned to exactly one of its
+//! subscribers. Where several assignments are equally good, a member in the rack of a replica is preferred (KIP-881).
+//! Racks have no influence on the result if none are known, or if every member is in a rack of every partition's
+//! replicas.
 //!
 //! A partition is *local* to a member if one of its replicas is in the member's rack.
 

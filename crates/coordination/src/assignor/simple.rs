@@ -14,8 +14,8 @@ const PARTITIONS_PER_MEMBER: usize = 16;
 /// The fewest members that read a partition, if the group has that many. Its records wait only while all are busy.
 const MEMBERS_PER_PARTITION_MIN: usize = 16;
 
-/// Gives all partitions of a topic the same number of its subscribers. Members keep their `current` partitions as far as
-/// that allows.
+/// Gives all partitions of a topic the same number of its subscribers. Members keep their `current` partitions as far
+/// as that allows.
 ///
 /// Records must not wait for a busy member while another one is idle. So every member reads all partitions if the
 /// topic or the group is small. Otherwise it reads some, because a fetch costs time for each of its partitions.
@@ -53,7 +53,8 @@ fn assign_topic<'a>(
     let mut holders: BTreeMap<TopicPartition, usize> = BTreeMap::new();
     members.iter().flat_map(|member| had(member)).for_each(|tp| *holders.entry(*tp).or_default() += 1);
     for member in members {
-        // Members give up the partitions that most others have. If all gave up the same ones, a new member would get few.
+        // Members give up the partitions that most others have. If all gave up the same ones, a new member would get
+        // few.
         let mut candidates: Vec<TopicPartition> = had(member).copied().collect();
         candidates.sort_by_cached_key(|tp| holders[tp]);
         let mut load = 0;

@@ -11,11 +11,12 @@
 //! Stock clients decide how long a hold can be (`docs/internals/stock-clients.md`):
 //! - A response must arrive within the interval that the member was told. Otherwise librdkafka closes the connection,
 //!   and the Java client spins.
-//! - No client sends an acknowledgement or a changed subscription while its heartbeat is in flight. So a member that owes
-//!   an acknowledgement is never held, and holds are short. The interval is shortened to match them.
-//! - librdkafka does not acknowledge an empty first assignment, so it would wait an interval for its partitions. Its join
-//!   can't be held instead, because it does not leave the group if it is closed before the response. So a new member that
-//!   waits for partitions is told to ask again soon, a few times, unless it acknowledges. Other clients do that immediately.
+//! - No client sends an acknowledgement or a changed subscription while its heartbeat is in flight. So a member that
+//!   owes an acknowledgement is never held, and holds are short. The interval is shortened to match them.
+//! - librdkafka does not acknowledge an empty first assignment, so it would wait an interval for its partitions. Its
+//!   join can't be held instead, because it does not leave the group if it is closed before the response. So a new
+//!   member that waits for partitions is told to ask again soon, a few times, unless it acknowledges. Other clients do
+//!   that immediately.
 //!
 //! **Invariant**: a reply that is held does not change the member's partitions. So it can be replaced, or sent late.
 
@@ -35,8 +36,8 @@ const MARGIN: Duration = Duration::from_millis(50);
 /// The number of short intervals of a new member that waits for partitions. Other members need longer to revoke only if
 /// their applications are busy.
 const SHORT_INTERVALS_MAX: u8 = 5;
-/// The sizes of groups whose heartbeats are held. The others keep the configured interval: nobody waits for a member that
-/// is alone, and the cost of a heartbeat grows with its group.
+/// The sizes of groups whose heartbeats are held. The others keep the configured interval: nobody waits for a member
+/// that is alone, and the cost of a heartbeat grows with its group.
 const HELD_GROUP_SIZES: RangeInclusive<usize> = 2..=300;
 
 type Replies = Vec<(RequestId, Result<Response, Error>)>;
@@ -120,7 +121,8 @@ enum Progress {
 #[derive(Debug, Clone, Default)]
 struct HeldMember {
     progress: Progress,
-    /// The number of short intervals that a new member may still be told. `None`: the last one that it was told is not short.
+    /// The number of short intervals that a new member may still be told. `None`: the last one that it was told is not
+    /// short.
     short_intervals: Option<u8>,
     /// The member's last request for news. Its sender may have stopped waiting.
     waiting: Option<RequestId>,
@@ -188,7 +190,8 @@ impl GroupShard {
             next.previous_epoch = request.epoch;
         }
         let HeldMember { progress, short_intervals, .. } = self.holds.member(&request.group, &request.member);
-        // A heartbeat with a subscription is not an acknowledgement: librdkafka sends all fields until it has partitions.
+        // A heartbeat with a subscription is not an acknowledgement: librdkafka sends all fields until it has
+        // partitions.
         short_intervals.take_if(|_| request.owned.is_some() && request.subscription == SubscriptionChange::default());
         let had_short_interval = short_intervals.is_some();
         let left = if request.epoch == MemberEpoch::FIRST { Some(SHORT_INTERVALS_MAX) } else { *short_intervals };

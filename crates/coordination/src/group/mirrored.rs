@@ -1,13 +1,14 @@
 //! Offsets that a mirror copies from another cluster.
 //!
-//! A group has a [`MirrorMark`] for each partition whose offset was copied. The last copy, which precedes the first member
-//! here, makes all these offsets the group's own: the group has *moved*. A commit here does so for its partitions.
+//! A group has a [`MirrorMark`] for each partition whose offset was copied. The last copy, which precedes the first
+//! member here, makes all these offsets the group's own: the group has *moved*. A commit here does so for its
+//! partitions.
 //!
-//! **Invariant** (M3): a copy replaces no offset of the group's own. Only in an adopted topic does it replace an earlier one
-//! from before the adoption.
+//! **Invariant** (M3): a copy replaces no offset of the group's own. Only in an adopted topic does it replace an
+//! earlier one from before the adoption.
 //!
-//! Example: the source has offset 40, and a copy stores it. The members move, and commit 90 here. They stop for a while.
-//! A later copy still has 40, and changes nothing.
+//! Example: the source has offset 40, and a copy stores it. The members move, and commit 90 here. They stop for a
+//! while. A later copy still has 40, and changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +28,8 @@ pub struct MirrorMark {
     pub term: LeaderEpoch,
     /// False: the offset is a copy, which the next copy replaces.
     pub has_moved: bool,
-    /// The last offset that was copied before the move. Another one at the source shows that the group is in use there too.
-    /// `None`: the partition has not moved, or no offset was copied.
+    /// The last offset that was copied before the move. Another one at the source shows that the group is in use there
+    /// too. `None`: the partition has not moved, or no offset was copied.
     pub last_copy: Option<Offset>,
 }
 
@@ -59,7 +60,8 @@ pub struct OffsetsCopy {
     pub offsets: Vec<CopiedOffset>,
     /// If the group has left the source, all topics of the mirror. The group moves in them with this copy.
     pub moves_in: Vec<MirroredTopic>,
-    /// The topics in which the source certainly has no other offsets than `offsets`. Earlier copies of others are deleted.
+    /// The topics in which the source certainly has no other offsets than `offsets`. Earlier copies of others are
+    /// deleted.
     pub complete: BTreeSet<TopicId>,
     /// The partitions whose offsets the source has deleted. Their copies are deleted too.
     pub deleted: BTreeSet<TopicPartition>,
@@ -82,7 +84,8 @@ impl CopiedOffset {
 }
 
 impl MirrorTarget {
-    /// Returns whether the group's offset in a partition is its own. `None`: it has none, or one from before an adoption.
+    /// Returns whether the group's offset in a partition is its own. `None`: it has none, or one from before an
+    /// adoption.
     pub fn has_moved(&self, topic: MirroredTopic, tp: TopicPartition) -> Option<bool> {
         let mark = self.marks.get(&tp).filter(|mark| mark.term == topic.term);
         mark.map(|mark| mark.has_moved).or((!topic.is_adopted && self.offsets.contains_key(&tp)).then_some(true))
@@ -98,8 +101,9 @@ impl MirrorTarget {
 
     /// Returns whether an offset of the source would be stored.
     ///
-    /// A source that has taken over from this cluster has copies of the groups that never moved to it. They may be behind
-    /// the offsets here, and must not rewind these. Once both are equal, the source's offset leads in both directions.
+    /// A source that has taken over from this cluster has copies of the groups that never moved to it. They may be
+    /// behind the offsets here, and must not rewind these. Once both are equal, the source's offset leads in both
+    /// directions.
     pub fn takes(&self, copied: &CopiedOffset) -> bool {
         match self.has_moved(copied.topic, copied.tp()) {
             _ if self.is_queue && self.has_members => false,
@@ -192,8 +196,8 @@ impl GroupShard {
         unchanged.map(|(tp, _)| record::offset(id, tp, None)).collect()
     }
 
-    /// Returns the record of an offset that is new. An unchanged one is written again long before it would expire. It has no
-    /// leader epoch, because the source's epochs mean nothing here (KIP-1279).
+    /// Returns the record of an offset that is new. An unchanged one is written again long before it would expire. It
+    /// has no leader epoch, because the source's epochs mean nothing here (KIP-1279).
     fn changed_offset(&self, now: Now, id: &GroupId, copied: CopiedOffset) -> Option<CoordinatorRecord> {
         let tp = copied.tp();
         let new = CommittedOffset {

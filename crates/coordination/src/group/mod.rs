@@ -9,8 +9,8 @@
 //! Share groups are a third kind, with their own state instead of offsets: see `share`. A mirror can give a group
 //! its offsets from another cluster: see `mirrored`.
 //!
-//! A consumer group without members can be joined with either protocol. A group of consumers can change its protocol while it
-//! has members: see `migration`.
+//! A consumer group without members can be joined with either protocol. A group of consumers can change its protocol
+//! while it has members: see `migration`.
 //!
 //! Example of KIP-848: member A is alone in epoch 1 and owns partitions 0 to 3.
 //! 1. Member B joins. The group enters epoch 2, with the target A: 0, 1 and B: 2, 3. B gets no partition yet, because A

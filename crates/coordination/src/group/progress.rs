@@ -28,9 +28,9 @@ impl GroupShard {
         Ok(recorded.chain(without_records).map(|id| self.progress_of(now, id)).collect())
     }
 
-    /// Returns the progress of a group in each partition that has a committed offset, and in all partitions of the topics
-    /// that it reads. A partition counts although nobody owns it: a returning member will read it, or the leader of a
-    /// classic group has overlooked it.
+    /// Returns the progress of a group in each partition that has a committed offset, and in all partitions of the
+    /// topics that it reads. A partition counts although nobody owns it: a returning member will read it, or the leader
+    /// of a classic group has overlooked it.
     fn progress_of(&self, now: Now, id: &GroupId) -> GroupProgress {
         let mut partitions: BTreeMap<TopicPartition, PartitionProgress> = BTreeMap::new();
         let nothing = ReplayedGroup::default();

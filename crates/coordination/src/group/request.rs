@@ -280,8 +280,8 @@ pub struct ListedGroup {
     /// `Empty`, `Reconciling` or `Stable`. A classic group is `Empty`, `PreparingRebalance`, `CompletingRebalance` or
     /// `Stable`.
     pub state: &'static str,
-    /// `consumer` for a KIP-848 group, and `share` for a share group. Members of a classic group choose it. Empty if the
-    /// group consists only of offsets.
+    /// `consumer` for a KIP-848 group, and `share` for a share group. Members of a classic group choose it. Empty if
+    /// the group consists only of offsets.
     pub protocol_type: String,
 }
 

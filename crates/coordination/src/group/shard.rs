@@ -286,8 +286,8 @@ impl GroupShard {
     }
 
     /// Returns the records that follow from a change of topics: new target assignments, new topics of share groups, and
-    /// tombstones for the offsets of deleted topics. `before` are the topics before the change, if this coordinator knows
-    /// them.
+    /// tombstones for the offsets of deleted topics. `before` are the topics before the change, if this coordinator
+    /// knows them.
     fn topic_change_records(&self, before: Option<&Topics>) -> Vec<CoordinatorRecord> {
         let mut records = Vec::new();
         for (id, entry) in &self.groups {

@@ -42,8 +42,8 @@ impl SharePartition {
     /// The member must hold the lock of each record. Kafka also confirms offsets below the start offset, but such a
     /// record may have become a dead letter, and the member would believe that it is accepted.
     ///
-    /// A lock that an operator has ended is an error that does not stop the others. Kafka's clients acknowledge a whole poll
-    /// in one request, and never again.
+    /// A lock that an operator has ended is an error that does not stop the others. Kafka's clients acknowledge a whole
+    /// poll in one request, and never again.
     pub fn acknowledge(
         &mut self,
         member: &MemberId,

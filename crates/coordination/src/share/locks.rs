@@ -27,7 +27,8 @@ pub(super) struct Locks {
     by_id: BTreeMap<LockId, Lock>,
     by_expiry: BTreeSet<(Duration, LockId)>,
     next_id: u64,
-    /// The locks with lower ids are *inherited*: an earlier leader has stored them, and may never have sent their records.
+    /// The locks with lower ids are *inherited*: an earlier leader has stored them, and may never have sent their
+    /// records.
     first_own_id: u64,
 }
 

@@ -7,8 +7,9 @@
 //! **Invariants**
 //! - A record has at most one lock (Q3), and its delivery count never exceeds the group's limit (Q7).
 //! - In an ordered group, only the oldest record of a key can be acquired, and only while no other one is (Q4).
-//! - Records are handed out only after the save of their lock is committed, so the lock outlasts the leader. In an ordered
-//!   group, that save or an earlier one has finished their predecessors, so no later leader delivers those again.
+//! - Records are handed out only after the save of their lock is committed, so the lock outlasts the leader. In an
+//!   ordered group, that save or an earlier one has finished their predecessors, so no later leader delivers those
+//!   again.
 //! - A dead letter is written only after the save that gives up on its record is committed, and the record is finished
 //!   only after that (Q6).
 //!

@@ -73,8 +73,8 @@ pub struct SharePartition {
 impl SharePartition {
     /// Continues with a stored state, as the leader of `leader_epoch`. Each stored lock gets its full duration.
     ///
-    /// `epochs` are those of this leader's log, and `common_end` is [`StoredWindow::common_end`] with that log. The state
-    /// beyond it is about records that an unclean election has truncated, and is dropped.
+    /// `epochs` are those of this leader's log, and `common_end` is [`StoredWindow::common_end`] with that log. The
+    /// state beyond it is about records that an unclean election has truncated, and is dropped.
     pub fn load(
         mut stored: StoredWindow,
         common_end: Offset,
@@ -156,8 +156,8 @@ impl SharePartition {
         self.apply_limits();
     }
 
-    /// Gives up on records that are beyond the current limit of deliveries. Finishes those that wait for a dead letter if
-    /// the group has no topic for it any more.
+    /// Gives up on records that are beyond the current limit of deliveries. Finishes those that wait for a dead letter
+    /// if the group has no topic for it any more.
     fn apply_limits(&mut self) {
         let limit = self.config.delivery_count_limit;
         for offset in self.offsets_with(|entry| entry.status == Status::Available && entry.delivery_count >= limit) {
@@ -203,8 +203,8 @@ impl SharePartition {
         wanted.min(pending_max.saturating_sub(self.unfinished()))
     }
 
-    /// Adds the records that the log has from [`end`](Self::end) up to `next`, in ascending order. Other offsets in that
-    /// range are not for this group: control records, aborted records, and those that compaction has removed.
+    /// Adds the records that the log has from [`end`](Self::end) up to `next`, in ascending order. Other offsets in
+    /// that range are not for this group: control records, aborted records, and those that compaction has removed.
     pub fn add_records(&mut self, records: impl IntoIterator<Item = LogRecord>, next: Offset, now: Now) {
         for LogRecord { offset, key, deliver_at } in records {
             debug_assert!(self.end <= offset && offset < next);
@@ -256,8 +256,8 @@ impl SharePartition {
     /// Returns the records that one fetch may acquire, in ascending order, while `sessions` sessions fetch.
     ///
     /// Clients ask for 500 records, so without a fair share the first workers would take all. Example: 100 records are
-    /// locked or ready, and 8 sessions fetch. Without order, each gets 100 / 8, rounded up to 13, until none is left. An
-    /// ordered group gives half of an equal share, 7, so that keys are left for the next fetches.
+    /// locked or ready, and 8 sessions fetch. Without order, each gets 100 / 8, rounded up to 13, until none is left.
+    /// An ordered group gives half of an equal share, 7, so that keys are left for the next fetches.
     ///
     /// A record on its last delivery goes alone, so that it can't take others with it.
     pub fn offer(&self, sessions: usize, max_records: usize) -> Vec<Offset> {
@@ -355,14 +355,14 @@ impl SharePartition {
         }
     }
 
-    /// Returns the members whose locks would end with their connection, but who got them from an earlier leader. This leader
-    /// can't see that connection end, so the caller watches whether they leave the group.
+    /// Returns the members whose locks would end with their connection, but who got them from an earlier leader. This
+    /// leader can't see that connection end, so the caller watches whether they leave the group.
     pub fn inherited_holders(&self) -> Vec<MemberId> {
         self.locks.inherited().filter(|_| !self.window.is_ordered()).map(|lock| lock.member.clone()).collect()
     }
 
-    /// Ends a lock without a decision of its holder. An inherited one does not use up the record's last delivery, because
-    /// the record may never have left the earlier leader.
+    /// Ends a lock without a decision of its holder. An inherited one does not use up the record's last delivery,
+    /// because the record may never have left the earlier leader.
     fn release_unacknowledged(&mut self, offset: Offset, now: Now) {
         let due = self.due_after(now, self.backoff(offset));
         match self.entry(offset) {

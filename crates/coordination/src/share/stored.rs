@@ -59,8 +59,8 @@ pub struct StoredWindow {
     /// The leader epoch of the record before `end`, or else that of the leader that has stored it. A later leader finds
     /// out by it whether the log was truncated. [`LeaderEpoch::NONE`] after a reset.
     pub leader_epoch: LeaderEpoch,
-    /// The newest leader epochs of the records before `end`, for [`common_end`](Self::common_end). Empty if the leader's
-    /// log did not have these records.
+    /// The newest leader epochs of the records before `end`, for [`common_end`](Self::common_end). Empty if the
+    /// leader's log did not have these records.
     pub epochs: EpochHistory,
     pub records: BTreeMap<Offset, StoredRecord>,
     /// The number of records that were finished by a dead letter, since the last reset.
@@ -99,8 +99,9 @@ impl StoredWindow {
     ///
     /// The search goes back until both have an epoch in common, as that of a follower does (KIP-279).
     ///
-    /// Example: the window has epoch 0 up to offset 20, and epoch 3 up to 78. An unclean election chooses a log that has
-    /// epoch 0 up to offset 26. The result is 20, because the queue has never seen the offsets 20 to 25 of that log.
+    /// Example: the window has epoch 0 up to offset 20, and epoch 3 up to 78. An unclean election chooses a log that
+    /// has epoch 0 up to offset 26. The result is 20, because the queue has never seen the offsets 20 to 25 of that
+    /// log.
     pub fn common_end<E>(
         &self,
         epoch_end: impl Fn(LeaderEpoch) -> Result<(LeaderEpoch, Offset), E>,

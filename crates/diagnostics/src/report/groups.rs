@@ -47,8 +47,8 @@ pub struct GroupPartition {
     pub last_commit: Option<TimestampMs>,
     /// The client id and the host of the member that owns the partition.
     pub member: Option<(String, String)>,
-    /// The member has committed nothing for much longer than usual, although a record has waited for that long. A member
-    /// that waits for an open transaction, or works through another partition, does not count.
+    /// The member has committed nothing for much longer than usual, although a record has waited for that long. A
+    /// member that waits for an open transaction, or works through another partition, does not count.
     pub is_stalled: bool,
     #[serde(default, skip_serializing_if = "Backlog::is_default")]
     pub backlog: Backlog,

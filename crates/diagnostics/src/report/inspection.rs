@@ -54,8 +54,8 @@ pub struct HotKey {
     pub sampled: u32,
 }
 
-/// The fetches of the members, as the leader has seen them. Fetches do not name their group, so the leader goes by client
-/// id and address.
+/// The fetches of the members, as the leader has seen them. Fetches do not name their group, so the leader goes by
+/// client id and address.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fetches {
     /// The time since the current member last got records from a new offset. `None`: it has got none lately.

@@ -18,7 +18,8 @@ pub enum Omission {
     Topics { group: String, reads: Vec<String>, left_out: Vec<String> },
     /// This cluster does not support the values of these configs, given as `key=value`.
     Configs { topic: String, unsupported: Vec<String> },
-    /// In an adopted topic, a group has a higher offset here than at the source. Only the operator knows which is right.
+    /// In an adopted topic, a group has a higher offset here than at the source. Only the operator knows which is
+    /// right.
     Rewind { group: String, topic: String, partition: u32, here: Offset, at_source: Offset },
 }
 

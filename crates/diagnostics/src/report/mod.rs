@@ -1,7 +1,7 @@
 //! The state of a whole cluster at one moment, from which the findings follow.
 //!
-//! Brokers send each other their [`BrokerReport`] and [`CoordinatedGroups`] as JSON, also during a rolling upgrade. So a
-//! field that is added after a release needs `#[serde(default)]`.
+//! Brokers send each other their [`BrokerReport`] and [`CoordinatedGroups`] as JSON, also during a rolling upgrade. So
+//! a field that is added after a release needs `#[serde(default)]`.
 
 mod clients;
 mod groups;
@@ -68,8 +68,8 @@ impl ClusterReport {
         self.queues.iter().find(|queue| queue.group.as_str() == id)
     }
 
-    /// Returns whether groups may be missing in this report, because a coordinator has no leader, does not respond or is not
-    /// loaded.
+    /// Returns whether groups may be missing in this report, because a coordinator has no leader, does not respond or
+    /// is not loaded.
     pub fn lacks_groups(&self) -> bool {
         let Some(topic) = self.image.topic_by_name(highwater_types::GROUPS_TOPIC) else { return false };
         let mut coordinators = topic.partitions.iter().map(|state| self.brokers.get(&state.leader?));

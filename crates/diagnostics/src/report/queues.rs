@@ -79,7 +79,8 @@ pub struct DeletedRecords {
 
 /// Returns the number of records that wait for a worker. `None`: the partition's leader did not respond.
 ///
-/// Delayed records are no backlog. Blocked records count only if no record is delayed, because they may wait for that one.
+/// Delayed records are no backlog. Blocked records count only if no record is delayed, because they may wait for that
+/// one.
 pub fn queue_backlog(status: &QueueStatus) -> Option<u64> {
     let blocked = if status.delayed == 0 { status.blocked } else { 0 };
     Some(status.ready + blocked + status.unread()?)

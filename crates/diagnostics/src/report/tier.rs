@@ -49,7 +49,8 @@ pub enum BackupTransfer {
     SnapshotDownload(TopicPartition),
 }
 
-/// Returns whether records have waited for twice `tier.upload_interval_ms`, or fill four objects of `tier.object_bytes`.
+/// Returns whether records have waited for twice `tier.upload_interval_ms`, or fill four objects of
+/// `tier.object_bytes`.
 pub fn is_upload_behind(status: &TierStatus, interval: Duration, object_bytes: u64) -> bool {
     let is_late = status.waiting_bytes > 0 && status.waiting_for > interval.saturating_mul(2).max(DELAY_MIN);
     !status.is_paused && (is_late || status.waiting_bytes > object_bytes.saturating_mul(4).max(BACKLOG_BYTES_MIN))

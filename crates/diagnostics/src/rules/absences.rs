@@ -16,7 +16,8 @@ use crate::report::{ClusterReport, GroupReport};
 const UNREAD_MIN: Duration = Duration::from_secs(30);
 /// Members that leave cleanly within this time were a job, or a person who looked at the topic.
 const SHORT_RUN: Duration = Duration::from_secs(5 * 60);
-/// The default of `auto.commit.interval.ms`. librdkafka commits in the background, so up to this long after the last poll.
+/// The default of `auto.commit.interval.ms`. librdkafka commits in the background, so up to this long after the last
+/// poll.
 const AUTO_COMMIT_MS: i64 = 5_000;
 /// A consumer that is closed leaves within this time after its last commit.
 const CLOSE_TIME: Duration = Duration::from_secs(2);
@@ -82,8 +83,8 @@ pub(super) fn missing_members(report: &ClusterReport, group: &GroupReport) -> Op
     };
     let advice = match poll_timeout {
         Some(interval) => format!(
-            "It left about one `max.poll.interval.ms` ({}) after the last commit. If its process still runs, it is blocked \
-             between two polls: take a thread dump. Otherwise start it.",
+            "It left about one `max.poll.interval.ms` ({}) after the last commit. If its process still runs, it is \
+             blocked between two polls: take a thread dump. Otherwise start it.",
             format_duration(interval)
         ),
         None => {

@@ -80,7 +80,8 @@ fn describe_local(wrong: &WrongAddress<'_>) -> Finding {
     Finding {
         subjects: wrong.brokers.iter().copied().map(Subject::Broker).collect(),
         what: sentence(&format!("{who} advertises the address {address}, which only its own machine can reach")),
-        why: "Other brokers have addresses of other machines. Clients there can't use the partitions that this broker leads."
+        why: "Other brokers have addresses of other machines. Clients there can't use the partitions that this broker \
+            leads."
             .to_owned(),
         advice: format!(
             "Set {} to an address that all clients can reach, and restart the broker.",

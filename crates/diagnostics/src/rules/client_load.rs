@@ -66,8 +66,8 @@ fn connection_leak(client: &ClientSummary) -> Option<Finding> {
     (are_many && are_idle).then(|| {
         let what = format!("{} has {}, and keeps opening more.", client.name, count(client.connections, "connection"));
         let why = format!(
-            "Most of them are idle, and it has opened {} in 30 s. At `limits.connections_per_address_max`, all clients at \
-             that address are rejected.",
+            "Most of them are idle, and it has opened {} in 30 s. At `limits.connections_per_address_max`, all clients \
+             at that address are rejected.",
             format_thousands(client.new_connections)
         );
         finding(CONNECTION_LEAK, what, why, "Check whether the application creates clients and does not close them.")
@@ -114,8 +114,8 @@ fn flood(client: &ClientSummary) -> Option<Finding> {
     let advice = match api {
         "Fetch" | "ShareFetch" => "Let its fetches wait for records: raise `fetch.max.wait.ms` and `fetch.min.bytes`.",
         "Metadata" | "GetMetadata" => {
-            "Check `metadata.max.age.ms` and `retry.backoff.ms`, and whether the application lists topics or partitions in \
-             a loop."
+            "Check `metadata.max.age.ms` and `retry.backoff.ms`, and whether the application lists topics or \
+             partitions in a loop."
         }
         "OffsetCommit" | "CommitOffsets" => "Commit once for each poll or on a timer, and not after each record.",
         "Heartbeat" => "Raise `heartbeat.interval.ms`.",

@@ -175,7 +175,8 @@ fn with_remedy(report: &ClusterReport, broker: BrokerId, mut finding: Finding) -
     match savings.max_by_key(|(_, saving)| saving.freed_bytes) {
         Some((topic, saving)) if topic.config().tier.uploads() => {
             finding.advice = format!(
-                "If `{}` keeps half as much on the disks, about {} is free again once it is uploaded. No record is lost.",
+                "If `{}` keeps half as much on the disks, about {} is free again once it is uploaded. No record is \
+                 lost.",
                 topic.name,
                 format_bytes(saving.freed_bytes)
             );

@@ -238,8 +238,8 @@ impl<'a> MirrorFacts<'a> {
                     "the cause is not known: there is no error on {leaders}, and the mirror copies {}",
                     format_rate(self.status.bytes_per_second as f64)
                 ),
-                "If it does not catch up, check the source's quotas and load, the network, and this cluster's disks and \
-                 in-sync replicas.",
+                "If it does not catch up, check the source's quotas and load, the network, and this cluster's disks \
+                 and in-sync replicas.",
                 None,
             ),
         };
@@ -298,7 +298,8 @@ impl<'a> MirrorFacts<'a> {
             self.topics.iter().filter(|topic| is_left_fenced(topic.mirror)).map(|topic| topic.name).collect();
         if !fenced.is_empty() {
             why.push(format!(
-                "Both clusters may reject writes to {}, until the ACL at the source that denies Write to `User:*` is deleted.",
+                "Both clusters may reject writes to {}, until the ACL at the source that denies Write to `User:*` is \
+                 deleted.",
                 names(fenced.iter().copied())
             ));
         }
@@ -382,8 +383,8 @@ impl<'a> MirrorFacts<'a> {
         let written = topics.iter().filter_map(|topic| topic.status.source_written_ago).min();
         let written = written.map(|time| format!(" The source's log last grew {} ago.", format_duration(time)));
         let cause = if after_fail_over {
-            "These may be just the records that the fail-over has lost. If their number grows, producers still write to \
-             the source."
+            "These may be just the records that the fail-over has lost. If their number grows, producers still write \
+             to the source."
         } else {
             "They were written there after the cut-over."
         };

@@ -85,8 +85,8 @@ fn obstacles(
     awaited.into_iter().map(|broker| (scan.absence(partition, broker), broker)).collect()
 }
 
-/// Returns the leader if its log is corrupt or its disk has failed, and no new replica is known to catch up. A leader with
-/// a full disk still serves its log.
+/// Returns the leader if its log is corrupt or its disk has failed, and no new replica is known to catch up. A leader
+/// with a full disk still serves its log.
 fn unreadable_leader(scan: &Scan<'_>, partition: &PartitionOfTopic<'_>) -> Option<(Absence, BrokerId)> {
     let leader = partition.state.leader.filter(|leader| partition.state.is_unusable(*leader))?;
     let catches_up = |broker: &BrokerId| {

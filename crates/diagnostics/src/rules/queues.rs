@@ -27,7 +27,8 @@ use crate::words::{count, sentence};
 const BACKLOG_MIN: u64 = 100;
 /// Fewer expired locks are no pattern.
 const EXPIRED_LOCKS_MIN: u64 = 3;
-/// Locks that expire are reported if they are those of one in this many deliveries. So one crash among many workers is not.
+/// Locks that expire are reported if they are those of one in this many deliveries. So one crash among many workers is
+/// not.
 const DELIVERIES_PER_EXPIRY_MAX: u64 = 20;
 /// A longer delay is taken for a mistake, whatever the retention is.
 const PLAUSIBLE_DELAY_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -124,11 +125,11 @@ fn waits_for_transaction(report: &ClusterReport, queue: &QueueReport) -> bool {
 fn advice_for_backlog(report: &ClusterReport, queue: &QueueReport) -> &'static str {
     let config = report.image.share_config(&queue.group);
     if queue.partitions.iter().any(|partition| partition.status.locked >= config.locks_max as u64) {
-        "The workers hold all locks that a partition allows. Raise `share.partition.max.record.locks`, or let each worker \
-         fetch fewer records."
+        "The workers hold all locks that a partition allows. Raise `share.partition.max.record.locks`, or let each \
+         worker fetch fewer records."
     } else if config.ordering == ShareOrdering::Key && queue.sum(|status| status.ready) == 0 {
-        "More workers do not help, because each waiting record is behind another one of its key. Make the workers faster, \
-         or use more keys."
+        "More workers do not help, because each waiting record is behind another one of its key. Make the workers \
+         faster, or use more keys."
     } else {
         "Start more workers. The number of workers is not limited by the number of partitions."
     }
@@ -210,7 +211,8 @@ fn expiring_locks(report: &ClusterReport, queue: &QueueReport) -> Option<Finding
         ),
         advice: "Check the logs of the workers. Let them fetch fewer records or renew their locks, or raise \
                  `share.record.lock.duration.ms`. Java workers need `share.acquire.mode=record_limit` and a low \
-                 `max.poll.records`: by default they prefetch from every broker, and those locks expire in their buffer."
+                 `max.poll.records`: by default they prefetch from every broker, and those locks expire in their \
+                 buffer."
             .to_owned(),
         ..about_queue(queue, QUEUE_LOCKS_EXPIRE)
     })
@@ -245,8 +247,8 @@ fn held_record(report: &ClusterReport, queue: &QueueReport) -> Option<Finding> {
     let (cause, advice) = if lock.is_orphaned {
         ("has left the queue, so the record waits until its lock expires", "If its job has ended, release the record.")
     } else {
-        let advice = "If the job hangs, release or reject the record. Give jobs a timeout, such as `--command-timeout` of \
-                      `highwater queue work`.";
+        let advice = "If the job hangs, release or reject the record. Give jobs a timeout, such as `--command-timeout` \
+                      of `highwater queue work`.";
         ("still holds it", advice)
     };
     Some(Finding {
@@ -377,8 +379,8 @@ fn deleted_records(report: &ClusterReport, queue: &QueueReport) -> Option<Findin
         ),
         advice:
             "Write the records again, if their producers still have them. Keep records for longer than the longest \
-                 backlog or delay. If they were redriven, reset the offsets of the group QUEUE.redrive, and redrive with \
-                 --republish."
+                 backlog or delay. If they were redriven, reset the offsets of the group QUEUE.redrive, and redrive \
+                 with --republish."
                 .to_owned(),
         commands: vec![commands::describe_topic(&topic.name), commands::describe_queue(&queue.group)],
         ..QUEUE_RECORDS_DELETED.finding()

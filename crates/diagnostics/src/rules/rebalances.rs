@@ -41,7 +41,8 @@ fn recent_changes<'a>(report: &ClusterReport, group: &'a GroupReport) -> Vec<&'a
     group.changes.iter().filter(|change| change.at >= ago(report, WINDOW_MS)).collect()
 }
 
-/// Returns whether a member has left just when its `max.poll.interval.ms` expired, if it last polled at about `polled_at`.
+/// Returns whether a member has left just when its `max.poll.interval.ms` expired, if it last polled at about
+/// `polled_at`.
 pub(super) fn left_one_poll_interval_after(change: &MemberChange, polled_at: TimestampMs) -> bool {
     let time = age(polled_at, change.at);
     let interval = change.rebalance_timeout;
@@ -50,8 +51,8 @@ pub(super) fn left_one_poll_interval_after(change: &MemberChange, polled_at: Tim
 
 /// Returns the departures of members whose first batch outlasted `max.poll.interval.ms`, if most departures are such.
 ///
-/// Example with 10 s: a member joins at second 0, and gets records at second 3, when the rebalance completes. Its client
-/// leaves at second 13. A rebalance can also wait for up to one interval, until another member joins or leaves.
+/// Example with 10 s: a member joins at second 0, and gets records at second 3, when the rebalance completes. Its
+/// client leaves at second 13. A rebalance can also wait for up to one interval, until another member joins or leaves.
 fn poll_timeouts<'a>(recent: &[&'a MemberChange]) -> Vec<&'a MemberChange> {
     let is_timeout = |(index, left): &(usize, &MemberChange)| {
         let is_join = |change: &&MemberChange| change.kind == MemberChangeKind::Joined && change.member == left.member;
@@ -130,7 +131,8 @@ pub(super) fn storm(report: &ClusterReport, group: &GroupReport) -> Option<Findi
         ),
         MemberChangeKind::Left | MemberChangeKind::Restarted => (
             "left",
-            "Either its process restarts, or its application takes longer than `max.poll.interval.ms` between two polls.",
+            "Either its process restarts, or its application takes longer than `max.poll.interval.ms` between two \
+             polls.",
             "Check the client's log. If it does not restart, lower `max.poll.records` or raise `max.poll.interval.ms`.",
         ),
         MemberChangeKind::Rejoined => (
@@ -180,8 +182,8 @@ fn evictions<'a>(recent: &[&'a MemberChange]) -> Vec<&'a MemberChange> {
     at_distinct_moments(evicted.filter(|_| recurs), DEPARTURES_MIN)
 }
 
-/// Returns the joins since the last commit, if the session of such a member has expired. A process that crashes faster than
-/// its sessions expire leaves several dead members, which are then evicted at the same moment.
+/// Returns the joins since the last commit, if the session of such a member has expired. A process that crashes faster
+/// than its sessions expire leaves several dead members, which are then evicted at the same moment.
 fn restarts<'a>(group: &GroupReport, recent: &[&'a MemberChange]) -> Vec<&'a MemberChange> {
     let is_uncommitted = |change: &&MemberChange| group.last_commit.is_some_and(|at| change.at > at);
     let changes = recent.iter().copied().filter(is_uncommitted);

@@ -144,7 +144,8 @@ pub(super) fn remedy(report: &ClusterReport, rejection: &Rejection) -> (String, 
         (E::UnknownTopic, _) => {
             let known = report.image.topics.values().map(|topic| topic.name.as_str());
             let similar = find_similar(&rejection.resource, known).map(|name| format!(" It may mean `{name}`."));
-            let advice = "Correct the client, or create the topic: topics are not created automatically (`auto.create.topics.enable`).";
+            let advice = "Correct the client, or create the topic: topics are not created automatically \
+                (`auto.create.topics.enable`).";
             let create = TopicName::new(&rejection.resource)
                 .ok()
                 .filter(|_| similar.is_none())
@@ -158,7 +159,8 @@ pub(super) fn remedy(report: &ClusterReport, rejection: &Rejection) -> (String, 
             return (advice, Some(commands::describe_topic(&topic.name)));
         }
         (E::InvalidRequest, Some(topic)) if topic.unpromoted_mirror().is_some() => {
-            let advice = "The topic is mirrored, and read-only until a cut-over. Let the producer write to the source until then.";
+            let advice = "The topic is mirrored, and read-only until a cut-over. Let the producer write to the source \
+                until then.";
             let mirror = topic.mirror.as_ref().and_then(|mirror| mirror.mirror.as_deref());
             return (advice.to_owned(), mirror.map(commands::mirror_status));
         }
@@ -168,12 +170,13 @@ pub(super) fn remedy(report: &ClusterReport, rejection: &Rejection) -> (String, 
         }
         (E::OffsetOutOfRange, _) => "Reset the consumer's offset, or raise the retention.",
         (E::ProducerFenced | E::InvalidProducerEpoch | E::InvalidProducerIdMapping, _) => {
-            "If the transactions time out, end them sooner or raise `transaction.timeout.ms`. If another producer takes \
-             over, give each one a `transactional.id` of its own."
+            "If the transactions time out, end them sooner or raise `transaction.timeout.ms`. If another producer \
+             takes over, give each one a `transactional.id` of its own."
         }
         (E::UnstableOffsetCommit, _) => {
-            let advice = "The member starts once that transaction ends. If its producer has crashed, start one with the same \
-                          `transactional.id`, which aborts it. Otherwise it ends after the producer's `transaction.timeout.ms`.";
+            let advice = "The member starts once that transaction ends. If its producer has crashed, start one with \
+                          the same `transactional.id`, which aborts it. Otherwise it ends after the producer's \
+                          `transaction.timeout.ms`.";
             return (advice.to_owned(), Some(commands::OPEN_TRANSACTIONS.to_owned()));
         }
         (E::FencedInstanceId | E::UnreleasedInstanceId, _) => SHARED_INSTANCE_ID,
@@ -193,9 +196,9 @@ pub(super) fn remedy(report: &ClusterReport, rejection: &Rejection) -> (String, 
              group that has members."
         }
         (E::Unsupported, _) if rejection.kind == ResourceKind::Connection => {
-            "If the client pins a protocol version (`api_version`, `broker.version.fallback`, Sarama's `Version`), let it \
-             negotiate the version, or pin a supported one. Otherwise upgrade the client library, or turn off the feature \
-             that needs this API."
+            "If the client pins a protocol version (`api_version`, `broker.version.fallback`, Sarama's `Version`), let \
+             it negotiate the version, or pin a supported one. Otherwise upgrade the client library, or turn off the \
+             feature that needs this API."
         }
         _ if rejection.kind == ResourceKind::Connection && rejection.reason.contains("limits.connections_") => {
             "Check whether an application creates clients and does not close them. Otherwise raise that limit."

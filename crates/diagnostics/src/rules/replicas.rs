@@ -21,8 +21,8 @@ const DEPARTURES_MIN: usize = 3;
 /// A disk is suspicious if its fsyncs take at least this time, and this many times as long as those of other brokers.
 const SLOW_FSYNC: Duration = Duration::from_millis(50);
 const SLOW_FSYNC_FACTOR: u32 = 3;
-/// The time after a change of the ISR, or after the broker's return, in which a missing replica that lacks no records is
-/// about to join the ISR. Later, something else is wrong with it.
+/// The time after a change of the ISR, or after the broker's return, in which a missing replica that lacks no records
+/// is about to join the ISR. Later, something else is wrong with it.
 const TIME_TO_JOIN_MS: i64 = 30_000;
 
 /// A broker creates this many logs faster than anybody could read a finding about them.

@@ -110,8 +110,8 @@ fn beyond_end(report: &ClusterReport, group: &GroupReport) -> Option<Finding> {
         ),
         since: partition.last_commit,
         why: format!(
-            "The offset may be from another cluster or topic, or the log has lost records.{} A member that starts there \
-             follows its `auto.offset.reset`, so it may skip records or read them again.",
+            "The offset may be from another cluster or topic, or the log has lost records.{} A member that starts \
+             there follows its `auto.offset.reset`, so it may skip records or read them again.",
             and_others(beyond().count())
         ),
         advice: "Stop the members, and reset the offset. The command lets them read the whole partition.".to_owned(),
@@ -159,15 +159,19 @@ pub(super) fn limits_text(topic: &TopicState) -> String {
     if limits.is_empty() { String::new() } else { format!(" A partition keeps at most {}.", list(limits)) }
 }
 
-/// Names the producers' timestamps as the cause, if a record has expired by a timestamp from long before it can have been
-/// written. A longer retention would be the wrong advice.
+/// Names the producers' timestamps as the cause, if a record has expired by a timestamp from long before it can have
+/// been written. A longer retention would be the wrong advice.
 fn with_old_timestamps(
     report: &ClusterReport,
     topic: &TopicState,
     partition: &GroupPartition,
     finding: Finding,
 ) -> Finding {
-    let is_creation = |event: &&Event| matches!(&event.kind, EventKind::TopicCreated { topic: created, .. } if *created == topic.name);
+    let is_creation = |event: &&Event| {
+        matches!(
+            &event.kind, EventKind::TopicCreated { topic: created, .. } if *created == topic.name
+        )
+    };
     let created_at = report.image.events.iter().rev().find(is_creation).map(|event| event.at.get());
     let is_implausible = |at: TimestampMs| at.get() < created_at.map_or(PLAUSIBLE_TIMESTAMP_MIN, |at| at - HOUR_MS);
     let unread = partition.backlog.oldest.filter(|(_, at)| is_implausible(*at) && is_expired(report, topic, *at));

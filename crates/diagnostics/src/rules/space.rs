@@ -81,8 +81,8 @@ impl<'a> FillEstimate<'a> {
         Duration::try_from_secs_f64(seconds).ok().filter(|time| time.as_secs_f64() <= HORIZON_SECONDS)
     }
 
-    /// Returns the limits of a partition on the disks, in milliseconds and in bytes. Records of a tiered topic leave the
-    /// disks only after their upload, so it has no limits while uploads fail or are late.
+    /// Returns the limits of a partition on the disks, in milliseconds and in bytes. Records of a tiered topic leave
+    /// the disks only after their upload, so it has no limits while uploads fail or are late.
     fn retention_on_disk(&self, topic: &TopicState) -> (Option<u64>, Option<u64>) {
         let config = topic.config();
         if !config.tier.uploads() {

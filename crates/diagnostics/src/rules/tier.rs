@@ -261,7 +261,8 @@ fn read_only(report: &ClusterReport) -> Option<Finding> {
     (!found.is_empty()).then(|| Finding {
         subjects: found.iter().copied().map(Subject::Broker).collect(),
         what: sentence(&format!("{} only {} the bucket", brokers(&found), by_number(found.len(), "reads", "read"))),
-        why: "With `tier.read_only=true`, a broker uploads neither records nor catalogs, and keeps new records on its disks."
+        why: "With `tier.read_only=true`, a broker uploads neither records nor catalogs, and keeps new records on its \
+            disks."
             .to_owned(),
         advice: TIER_READ_ONLY.advice.to_owned(),
         ..TIER_READ_ONLY.finding()

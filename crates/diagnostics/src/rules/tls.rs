@@ -48,11 +48,11 @@ pub(super) fn find_rejected_reloads(report: &ClusterReport) -> Vec<Finding> {
     describe_first(&Vec::from_iter(by_error), "node", |(_, nodes)| nodes[0].clone(), describe)
 }
 
-/// Returns findings about the nodes that are cut off because of their certificate. Such a node can't report that itself,
-/// so the certificate that any other node has seen last counts.
+/// Returns findings about the nodes that are cut off because of their certificate. Such a node can't report that
+/// itself, so the certificate that any other node has seen last counts.
 ///
-/// Example: controller 1 saw broker 3 on Monday. On Tuesday, broker 3 gets a new certificate and connects to controller 2,
-/// and the old one is revoked. If broker 3 dies on Wednesday, its certificate is not the cause.
+/// Example: controller 1 saw broker 3 on Monday. On Tuesday, broker 3 gets a new certificate and connects to controller
+/// 2, and the old one is revoked. If broker 3 dies on Wednesday, its certificate is not the cause.
 pub(super) fn find_rejected_certificates(report: &ClusterReport) -> Vec<Finding> {
     let mut newest: BTreeMap<NodeName, &PeerCertificate> = BTreeMap::new();
     for peer in statuses(report).flat_map(|(_, status)| &status.peers) {

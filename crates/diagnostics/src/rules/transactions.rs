@@ -109,12 +109,12 @@ fn describe(report: &ClusterReport, transaction: &HoldingTransaction<'_>, hangs:
             vec![find, abort],
         )
     } else if let Some(mirror) = mirror {
-        let advice = "The transaction is mirrored, and ends here when the source's marker is copied. Unless the mirror is \
-                      behind or stopped, end the transaction at the source.";
+        let advice = "The transaction is mirrored, and ends here when the source's marker is copied. Unless the mirror \
+                      is behind or stopped, end the transaction at the source.";
         (TRANSACTION_OPEN, advice, vec![commands::mirror_status(mirror)])
     } else {
-        let advice = "If its producer has crashed, start one with the same `transactional.id`, which aborts the transaction. \
-                      Otherwise wait, and lower its `transaction.timeout.ms` if this happens often.";
+        let advice = "If its producer has crashed, start one with the same `transactional.id`, which aborts the \
+                      transaction. Otherwise wait, and lower its `transaction.timeout.ms` if this happens often.";
         (TRANSACTION_OPEN, advice, vec![commands::OPEN_TRANSACTIONS.to_owned()])
     };
     let mut subjects = vec![subject(transaction)];

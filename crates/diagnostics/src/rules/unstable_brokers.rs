@@ -54,8 +54,8 @@ fn describe(report: &ClusterReport, broker: BrokerId, failure: Failure, times: &
         Failure::Crash => (
             "has gone down without a clean shutdown",
             "Each time, its connection to the controllers was closed, or a new process registered.",
-            "Check its restart count, its exit code and the end of its previous log. A memory limit or a liveness probe \
-             may kill it.",
+            "Check its restart count, its exit code and the end of its previous log. A memory limit or a liveness \
+             probe may kill it.",
         ),
         Failure::Stall => (
             "was fenced for missed heartbeats",

@@ -72,10 +72,9 @@ fn a_group_whose_members_have_gone_is_reported_while_records_come_in() {
     group.partitions.iter_mut().for_each(|partition| partition.member = None);
     fixture.assert_finds(
         "group_without_members: Group `billing` has no members, and new records wait for it (since 09:40:00 UTC, 20 \
-         min ago). 120,000 records wait for it, and the oldest is 20 min old. Nothing was committed for 20 min. Start its \
-         consumers, unless they run only periodically. If they are running, they are blocked, can't join or do not \
-         commit: check their logs.\n  \
-         highwater group describe billing",
+         min ago). 120,000 records wait for it, and the oldest is 20 min old. Nothing was committed for 20 min. Start \
+         its consumers, unless they run only periodically. If they are running, they are blocked, can't join or do not \
+         commit: check their logs.\n  highwater group describe billing",
     );
     fixture.report.groups[0].last_commit = Some(ago(7200));
     assert_eq!(find(&fixture.report)[0].commands, ["highwater group describe billing"], "its offsets may be needed");
@@ -168,7 +167,10 @@ fn a_hot_key_and_a_slow_member_each_get_their_own_advice() {
 fn offsets_outside_of_the_log_are_reported_and_not_clamped() {
     let mut fixture = fixture(3067, 0.0);
     fixture.report.groups[0].partitions[0].next = Some(Offset::new(5_000_000));
-    fixture.assert_says("offset_beyond_end: Group `billing` has committed offset 5000000 in partition 0 of `orders`, whose log ends at 3067");
+    fixture.assert_says(
+        "offset_beyond_end: Group `billing` has committed offset 5000000 in partition 0 of `orders`, whose log ends at \
+         3067",
+    );
     assert_eq!(fixture.report.groups[0].lag(), None);
 
     let mut fixture = self::fixture(3067, 0.0);
@@ -202,9 +204,8 @@ fn a_transaction_that_holds_up_readers_is_reported_with_what_ends_it() {
         "transaction_open: `orders`: `read_committed` consumers wait at partition 1 (since 09:57:00 \
          UTC, 3 min ago). A transaction of producer 4711 has been open there for at least 3 min. It holds back \
          2,000 records until it ends. If its producer has crashed, start one with the same \
-         `transactional.id`, which aborts the transaction. Otherwise wait, and lower its `transaction.timeout.ms` if this \
-         happens often.\n  \
-         highwater transaction list --open",
+         `transactional.id`, which aborts the transaction. Otherwise wait, and lower its `transaction.timeout.ms` if \
+         this happens often.\n  highwater transaction list --open",
     );
     let transactional_id = "ledger-7".to_owned();
     let timeout = Duration::from_secs(900);

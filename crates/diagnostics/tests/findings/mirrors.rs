@@ -116,10 +116,9 @@ fn a_mirror_that_is_behind_has_one_finding_with_the_cause() {
     report(&mut fixture, 2).bytes_per_second = 9 * MIB;
     fixture.assert_finds(
         "mirror_behind: Mirror `old` is 4 min behind in `payments` (since 09:56:00 UTC, 4 min ago). The rate limit of \
-         10.0 MiB/s is reached on broker 2. Consumers here get records late in 4 partitions, and a fail-over would lose \
-         those that are not copied. Raise the rate limit, if the source and the network can take the load.\n  \
-         highwater mirror status old\n  \
-         highwater mirror throttle old 20MiB",
+         10.0 MiB/s is reached on broker 2. Consumers here get records late in 4 partitions, and a fail-over would \
+         lose those that are not copied. Raise the rate limit, if the source and the network can take the load.\n  \
+         highwater mirror status old\n  highwater mirror throttle old 20MiB",
     );
     report(&mut fixture, 2).partitions.iter_mut().for_each(|partition| partition.problem = Some("denied".to_owned()));
     fixture.assert_says("Partition 10 of `payments` can't be copied: denied.");
@@ -160,13 +159,12 @@ fn the_advice_for_a_stopped_topic_says_what_each_choice_loses() {
     let mut fixture = behind(240);
     payments(&mut fixture).state = MirrorState::Stopped { why: "the source's log ends at offset 900".to_owned() };
     fixture.assert_finds(
-        "mirror_stopped: Mirror `old` has stopped copying `payments`. The source's log ends at offset 900. Consumers get \
-         no new records, and producers are rejected. This cluster may have records that the source has lost. Choose one \
-         side. A fail-over keeps the records here and accepts writes, but never gets the source's other records. A \
-         restart deletes the topic here, with any records that the source has lost, and copies it again.\n  \
-         highwater mirror status old\n  \
-         highwater mirror fail-over old payments\n  \
-         highwater mirror restart old payments",
+        "mirror_stopped: Mirror `old` has stopped copying `payments`. The source's log ends at offset 900. Consumers \
+         get no new records, and producers are rejected. This cluster may have records that the source has lost. \
+         Choose one side. A fail-over keeps the records here and accepts writes, but never gets the source's other \
+         records. A restart deletes the topic here, with any records that the source has lost, and copies it again.\n  \
+         highwater mirror status old\n  highwater mirror fail-over old payments\n  highwater mirror restart old \
+         payments",
     );
 }
 
@@ -212,8 +210,8 @@ fn members_that_wait_have_one_finding_although_they_get_errors() {
     mirror_billing(&mut fixture).waits_for = Some("it still has members at the source".to_owned());
     reject(&mut fixture, ErrorCode::CoordinatorLoadInProgress, ResourceKind::Group, "billing");
     fixture.assert_says(
-        "mirror_group_waits: Members of group `billing` wait until it has moved from the source of mirror `old`. It still \
-         has members at the source.",
+        "mirror_group_waits: Members of group `billing` wait until it has moved from the source of mirror `old`. It \
+         still has members at the source.",
     );
 }
 

@@ -208,9 +208,9 @@ fn a_problem_of_an_internal_topic_is_reported_as_what_does_not_work() {
     fixture.assert_finds(
         "groups_unavailable: Some consumer groups are unavailable, because in `__consumer_offsets` writes with \
          acks=all are rejected on 1 of 2 partitions (since 09:59:00 UTC, 60 s ago). It needs 2 in-sync replicas \
-         (`min.insync.replicas`) and has 1, because brokers 2 and 3 are catching up. Nothing that was acknowledged is lost. Wait for brokers 2 \
-         and 3.\n  highwater explain broker 2\n  highwater explain broker 3\n  highwater topic describe \
-         __consumer_offsets",
+         (`min.insync.replicas`) and has 1, because brokers 2 and 3 are catching up. Nothing that was acknowledged is \
+         lost. Wait for brokers 2 and 3.\n  highwater explain broker 2\n  highwater explain broker 3\n  highwater \
+         topic describe __consumer_offsets",
     );
 }
 
@@ -253,10 +253,9 @@ fn a_move_to_a_broker_that_is_down_makes_no_progress() {
     fixture.fence(4, FenceCause::Stopped, ago(300));
     let texts = fixture.texts();
     let expected = "move_stuck: `orders`: the move of 2 partitions to other brokers is stuck (since \
-                    09:50:00 UTC, 10 min ago). The reason is that broker 4 is down. Clients use the old replicas meanwhile. \
-                    Start broker 4 again. Or cancel the move.\n  \
-                    highwater cluster moves\n  \
-                    highwater cluster moves --cancel orders";
+                    09:50:00 UTC, 10 min ago). The reason is that broker 4 is down. Clients use the old replicas \
+                    meanwhile. Start broker 4 again. Or cancel the move.\n  highwater cluster moves\n  highwater \
+                    cluster moves --cancel orders";
     assert_eq!(texts.last().unwrap(), expected);
     assert!(texts.len() == 2 && texts[0].starts_with("broker_stopped: Broker 4 is stopped"), "{texts:#?}");
 }
@@ -333,7 +332,7 @@ fn after_a_restore_of_the_metadata_the_brokers_that_may_have_the_logs_are_named(
          remaining replica is known to have all records: broker 2 has lost its replica. The metadata was restored \
          from a backup, and replicas may have moved to broker 4. Start broker 4. If a disk is missing, mount it, and \
          start its broker again. Otherwise run an unclean election of the longest remaining replica: records that \
-         only other replicas had are permanently lost.\n  highwater explain broker 2\n  highwater topic describe logs\n  \
-         highwater topic elect-leaders logs --unclean",
+         only other replicas had are permanently lost.\n  highwater explain broker 2\n  highwater topic describe \
+         logs\n  highwater topic elect-leaders logs --unclean",
     );
 }

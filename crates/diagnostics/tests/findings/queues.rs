@@ -137,8 +137,8 @@ fn expired_locks_are_reported_if_they_are_a_large_part_of_the_recent_deliveries(
     assert_eq!(fixture.texts(), [""; 0]);
     fixture.report.queues[0].recent.expired_locks = 150;
     fixture.assert_says(
-        "queue_locks_expire: Workers of queue `billing` let their locks expire. In the last 5 min, 150 locks expired, and \
-         3,000 records were delivered. Workers crash, or need more than 30 s for",
+        "queue_locks_expire: Workers of queue `billing` let their locks expire. In the last 5 min, 150 locks expired, \
+         and 3,000 records were delivered. Workers crash, or need more than 30 s for",
     );
     fixture.assert_says("share.acquire.mode=record_limit");
 }
@@ -193,11 +193,10 @@ fn dead_letters_that_can_not_be_written_come_with_the_command_that_repairs_their
     };
     let fixture = failing("dlq.missing");
     fixture.assert_finds(
-        "dead_letters_rejected: Queue `billing` can't write its dead letters to `dlq.missing` (since 09:58:00 UTC, 2 min \
-         ago). It fails. Nothing is lost: 3 records wait for that. In an ordered queue, later records of the same keys \
-         wait too. Create the topic. The brokers retry automatically.\n  \
-         highwater topic create dlq.missing --config errors.deadletterqueue.group.enable=true\n  \
-         highwater queue describe billing",
+        "dead_letters_rejected: Queue `billing` can't write its dead letters to `dlq.missing` (since 09:58:00 UTC, 2 \
+         min ago). It fails. Nothing is lost: 3 records wait for that. In an ordered queue, later records of the same \
+         keys wait too. Create the topic. The brokers retry automatically.\n  highwater topic create dlq.missing \
+         --config errors.deadletterqueue.group.enable=true\n  highwater queue describe billing",
     );
     let subjects = [Subject::Group(group_id("billing")), Subject::Topic(name("dlq.missing"))];
     assert_eq!(

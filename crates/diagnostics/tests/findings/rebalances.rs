@@ -26,7 +26,10 @@ fn with_departures(kind: MemberChangeKind, times: i64, other_members: u32, leave
 #[test]
 fn a_member_that_crashes_or_leaves_again_and_again_is_named() {
     let crashes = with_departures(SessionExpired, 14, 2, |index| index);
-    crashes.assert_says("group_rebalancing: Group `billing` keeps rebalancing: the client `app-2` at 10.0.0.8 stopped sending heartbeats 14 times in 2 min");
+    crashes.assert_says(
+        "group_rebalancing: Group `billing` keeps rebalancing: the client `app-2` at 10.0.0.8 stopped sending \
+         heartbeats 14 times in 2 min",
+    );
     let newest: Vec<String> = group_events(&crashes.report).into_iter().take(2).map(|event| event.text).collect();
     let prefix = "group billing rebalances: the client `app-2` at 10.0.0.8";
     assert_eq!(newest, [format!("{prefix} joined"), format!("{prefix} was removed: its session expired")]);

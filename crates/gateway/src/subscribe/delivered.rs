@@ -50,9 +50,9 @@ impl DeliveredPartition {
 
     /// Returns whether a client that has released the changes up to `released` may mean an offset of a deleted topic.
     ///
-    /// Example: a client works on the offsets 0 to 99 while the topic is deleted and created again. The revocation times
-    /// out, and the stream delivers 0 to 199 of the new topic. A commit of 100 is ambiguous until the client releases
-    /// that revocation. A commit of 150 is not.
+    /// Example: a client works on the offsets 0 to 99 while the topic is deleted and created again. The revocation
+    /// times out, and the stream delivers 0 to 199 of the new topic. A commit of 100 is ambiguous until the client
+    /// releases that revocation. A commit of 150 is not.
     pub fn is_ambiguous(&self, offset: Offset, released: u64) -> bool {
         self.predecessor.is_some_and(|(end, change)| offset <= end && (change > released || offset > self.end))
     }

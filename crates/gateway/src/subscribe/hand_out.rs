@@ -69,8 +69,8 @@ async fn watch_client(stream: &SubscribedStream) -> v1::Error {
     }
 }
 
-/// Returns for how long the stream has waited for the client, with the next [`ATTEND_WAIT`]. A pause of this broker does
-/// not count. Neither does a slow commit, because the client's next commits wait behind it.
+/// Returns for how long the stream has waited for the client, with the next [`ATTEND_WAIT`]. A pause of this broker
+/// does not count. Neither does a slow commit, because the client's next commits wait behind it.
 fn count_wait(stream: &SubscribedStream) -> Duration {
     let mut waited = stream.waited.lock();
     if !stream.lock().waits_for_client() {
@@ -100,8 +100,8 @@ async fn wait_for_room(stream: &SubscribedStream) -> u64 {
 
 /// Polls the group and sends its records. Returns the error that ends the stream.
 ///
-/// **Invariant**: each delivery comes from a poll of its own. So a member that delivers stays in its group, and gives up
-/// its partitions in time.
+/// **Invariant**: each delivery comes from a poll of its own. So a member that delivers stays in its group, and gives
+/// up its partitions in time.
 async fn poll_until_failure(
     state: &GatewayState,
     stream: &SubscribedStream,

@@ -15,8 +15,8 @@ use v1::WorkDecision as Decision;
 use crate::error::{IntoError as _, invalid};
 use crate::wire;
 
-/// A delivery is kept for so many lock durations after its delivery or renewal. Its lock has then expired, even if a new
-/// leader has given it the full duration again.
+/// A delivery is kept for so many lock durations after its delivery or renewal. Its lock has then expired, even if a
+/// new leader has given it the full duration again.
 const KEPT_FOR_LOCKS: u32 = 2;
 
 pub(super) struct Deliveries {

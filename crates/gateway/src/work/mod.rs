@@ -4,8 +4,8 @@
 //! - No record is locked without credit, and no lock is renewed unless the client asks for it. A client that states no
 //!   credit gets one after each decision.
 //! - Only a `WorkLeave` gives the client's records back. After any other end the client may still work on them, so an
-//!   ordered queue must keep their locks (Q3). A half-close does not count, because the gRPC library reports a cancelled
-//!   call in the same way.
+//!   ordered queue must keep their locks (Q3). A half-close does not count, because the gRPC library reports a
+//!   cancelled call in the same way.
 
 mod deliveries;
 

@@ -100,8 +100,8 @@ impl Deadline {
     }
 }
 
-/// Calls `run` for up to [`CONCURRENT_ITEMS_MAX`] items at the same time. Returns the results in the order of the items.
-/// A future can take kilobytes, so each one is created only when it is run.
+/// Calls `run` for up to [`CONCURRENT_ITEMS_MAX`] items at the same time. Returns the results in the order of the
+/// items. A future can take kilobytes, so each one is created only when it is run.
 pub(super) async fn run_concurrently<T, F: Future>(items: Vec<T>, run: impl FnMut(T) -> F) -> Vec<F::Output> {
     stream::iter(items).map(run).buffered(CONCURRENT_ITEMS_MAX).collect().await
 }

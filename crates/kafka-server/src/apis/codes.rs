@@ -1,5 +1,6 @@
-//! Finds the fields that the responses of all APIs have: the error codes, so that they can be counted and replaced, and the
-//! time for which a client has to wait. Responses that are encoded by hand, such as those of Fetch, have code of their own.
+//! Finds the fields that the responses of all APIs have: the error codes, so that they can be counted and replaced, and
+//! the time for which a client has to wait. Responses that are encoded by hand, such as those of Fetch, have code of
+//! their own.
 
 use std::iter::once;
 
@@ -63,7 +64,8 @@ macro_rules! fields_without_time {
 fields_without_time! {
     SaslHandshakeResponse: |response| once(&mut response.error_code);
     SaslAuthenticateResponse: |response| once(&mut response.error_code);
-    WriteTxnMarkersResponse: |response| response.markers.iter_mut().flat_map(|marker| codes_of!(marker.topics.partitions.error_code));
+    WriteTxnMarkersResponse: |response| response.markers.iter_mut()
+        .flat_map(|marker| codes_of!(marker.topics.partitions.error_code));
     DescribeQuorumResponse: |response| once(&mut response.error_code);
 }
 
@@ -78,7 +80,8 @@ common_fields! {
         .chain(response.groups.iter_mut().flat_map(|group| {
             once(&mut group.error_code).chain(codes_of!(group.topics.partitions.error_code))
         }));
-    FindCoordinatorResponse: |response| once(&mut response.error_code).chain(codes_of!(response.coordinators.error_code));
+    FindCoordinatorResponse: |response| once(&mut response.error_code)
+        .chain(codes_of!(response.coordinators.error_code));
     JoinGroupResponse: |response| once(&mut response.error_code);
     HeartbeatResponse: |response| once(&mut response.error_code);
     LeaveGroupResponse: |response| once(&mut response.error_code).chain(codes_of!(response.members.error_code));
@@ -114,10 +117,12 @@ common_fields! {
     AlterPartitionReassignmentsResponse: |response| once(&mut response.error_code)
         .chain(codes_of!(response.responses.partitions.error_code));
     ListPartitionReassignmentsResponse: |response| once(&mut response.error_code);
-    OffsetDeleteResponse: |response| once(&mut response.error_code).chain(codes_of!(response.topics.partitions.error_code));
+    OffsetDeleteResponse: |response| once(&mut response.error_code)
+        .chain(codes_of!(response.topics.partitions.error_code));
     DescribeClientQuotasResponse: |response| once(&mut response.error_code);
     AlterClientQuotasResponse: |response| codes_of!(response.entries.error_code);
-    DescribeUserScramCredentialsResponse: |response| once(&mut response.error_code).chain(codes_of!(response.results.error_code));
+    DescribeUserScramCredentialsResponse: |response| once(&mut response.error_code)
+        .chain(codes_of!(response.results.error_code));
     AlterUserScramCredentialsResponse: |response| codes_of!(response.results.error_code);
     DescribeClusterResponse: |response| once(&mut response.error_code);
     DescribeProducersResponse: |response| codes_of!(response.topics.partitions.error_code);
@@ -132,5 +137,6 @@ common_fields! {
     ShareGroupDescribeResponse: |response| codes_of!(response.groups.error_code);
     AlterShareGroupOffsetsResponse: |response| once(&mut response.error_code)
         .chain(codes_of!(response.responses.partitions.error_code));
-    DeleteShareGroupOffsetsResponse: |response| once(&mut response.error_code).chain(codes_of!(response.responses.error_code));
+    DeleteShareGroupOffsetsResponse: |response| once(&mut response.error_code)
+        .chain(codes_of!(response.responses.error_code));
 }

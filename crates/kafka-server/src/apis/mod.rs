@@ -250,7 +250,8 @@ impl Call {
         self.listener.api.clock.now()
     }
 
-    /// Charges the client for the time for which this broker has worked on the request. Returns how long it has to wait.
+    /// Charges the client for the time for which this broker has worked on the request. Returns how long it has to
+    /// wait.
     pub(crate) fn charge_time(&self, spent: Duration) -> Duration {
         // A client that has not authenticated yet is not a user, and has no quota.
         let client = self.client.login.principal().and_then(|_| self.metered_client());
@@ -421,8 +422,8 @@ pub fn can_be_read(frame: Bytes) -> bool {
 /// Returns the longest pause for the quota of time after a request of `api`.
 ///
 /// librdkafka gives up a heartbeat of KIP-848 after one heartbeat interval, and then looks for its coordinator through
-/// connections that a byte quota may pause for 30 s. So the requests that share a connection with heartbeats pause it for
-/// a quarter of the interval at most.
+/// connections that a byte quota may pause for 30 s. So the requests that share a connection with heartbeats pause it
+/// for a quarter of the interval at most.
 fn time_throttle_max(call: &Call, api: ApiKey) -> Duration {
     use ApiKey::{ApiVersions, ConsumerGroupHeartbeat, FindCoordinator, Metadata, OffsetCommit, OffsetFetch};
     let is_heartbeat = matches!(api, ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat);

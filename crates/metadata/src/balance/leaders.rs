@@ -1,11 +1,12 @@
 //! Spreads the preferred leaders over the brokers. Only the order of replicas changes, so no record is copied.
 //!
-//! A broker can lead only what it has a replica of. So a partition may have to change its leader for the sake of another
-//! one.
+//! A broker can lead only what it has a replica of. So a partition may have to change its leader for the sake of
+//! another one.
 //!
-//! **Example**: broker 1 is the preferred leader of 5 partitions, broker 2 of 3, and broker 3 of 1. Brokers 1 and 3 have
-//! replicas of no common partition. So broker 2 takes over a partition from broker 1, and broker 3 takes over another one
-//! from broker 2. After that, the brokers lead 4, 3 and 2 partitions. Once they have done so again, each leads 3.
+//! **Example**: broker 1 is the preferred leader of 5 partitions, broker 2 of 3, and broker 3 of 1. Brokers 1 and 3
+//! have replicas of no common partition. So broker 2 takes over a partition from broker 1, and broker 3 takes over
+//! another one from broker 2. After that, the brokers lead 4, 3 and 2 partitions. Once they have done so again, each
+//! leads 3.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -42,8 +43,8 @@ impl Successors {
 }
 
 impl Planner<'_> {
-    /// Evens out the numbers of partitions for which the brokers are the preferred leaders. Returns the number of steps.
-    /// Begins no further change after `steps_max` steps.
+    /// Evens out the numbers of partitions for which the brokers are the preferred leaders. Returns the number of
+    /// steps. Begins no further change after `steps_max` steps.
     ///
     /// With `only_worthwhile`, nothing changes unless the numbers of two brokers [differ enough](is_worthwhile).
     pub(super) fn spread_leaders(&mut self, steps_max: usize, only_worthwhile: bool) -> usize {

@@ -1,12 +1,12 @@
-//! Spreads the traffic of clients over the brokers. Two brokers exchange partitions, a busy one for a quiet one, so that
-//! both lead as many partitions as before.
+//! Spreads the traffic of clients over the brokers. Two brokers exchange partitions, a busy one for a quiet one, so
+//! that both lead as many partitions as before.
 //!
-//! At first, brokers exchange only the leadership of partitions of which both have a replica. That costs nothing but new
-//! connections. If a broker still has far too much traffic, two brokers exchange replicas, and records are copied.
+//! At first, brokers exchange only the leadership of partitions of which both have a replica. That costs nothing but
+//! new connections. If a broker still has far too much traffic, two brokers exchange replicas, and records are copied.
 //!
-//! **Example**: clients write and read 100 MB/s at broker 1, 40 of them in partition A, and 20 MB/s at broker 2. Broker 2
-//! has a replica of A, and leads the quiet partition B, of which broker 1 has a replica. So broker 2 becomes the leader of
-//! A, and broker 1 that of B. After that, both brokers have 60 MB/s.
+//! **Example**: clients write and read 100 MB/s at broker 1, 40 of them in partition A, and 20 MB/s at broker 2. Broker
+//! 2 has a replica of A, and leads the quiet partition B, of which broker 1 has a replica. So broker 2 becomes the
+//! leader of A, and broker 1 that of B. After that, both brokers have 60 MB/s.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +25,8 @@ pub(crate) struct TrafficLimits<'a> {
     pub stay: &'a BTreeSet<TopicPartition>,
 }
 
-/// A kind of exchange, and how uneven the traffic has to be for it. Between the two limits, exchanges that have begun go
-/// on, and others do not begin. So small changes of the traffic have no effect.
+/// A kind of exchange, and how uneven the traffic has to be for it. Between the two limits, exchanges that have begun
+/// go on, and others do not begin. So small changes of the traffic have no effect.
 struct ExchangeRules {
     /// Exchanges begin if a broker has this much more traffic than the average, in percent.
     begins_above: u64,
@@ -124,8 +124,8 @@ impl Planner<'_> {
         pairs.find_map(|(from, to)| self.exchange_between(from, to, traffic, stay))
     }
 
-    /// Chooses the partition that goes from a busy broker to a quiet one, and the one that comes back. Nothing has to come
-    /// back if the busy broker also leads more partitions.
+    /// Chooses the partition that goes from a busy broker to a quiet one, and the one that comes back. Nothing has to
+    /// come back if the busy broker also leads more partitions.
     fn exchange_between(
         &self,
         from: BrokerId,
@@ -147,8 +147,8 @@ impl Planner<'_> {
             return None;
         }
         let mut returned = steps(to, from, 0);
-        // The relief is largest if both brokers have the same traffic after the exchange. A partition with nearly all of the
-        // difference stays, because the other broker would only take the place of this one.
+        // The relief is largest if both brokers have the same traffic after the exchange. A partition with nearly all
+        // of the difference stays, because the other broker would only take the place of this one.
         let relief = |given: u64, returned: u64| {
             let bytes = given.checked_sub(returned)?;
             let left = difference.checked_sub(bytes).filter(|left| *left >= difference / 8)?;
@@ -171,8 +171,8 @@ impl Planner<'_> {
         Some([given.swap_remove(given_at)].into_iter().chain(returned).collect())
     }
 
-    /// Returns the step by which the broker `new` leads a partition instead of `old`. With `stay`, it has no replica yet,
-    /// and gets that of `old`. Returns `None` if that is not possible.
+    /// Returns the step by which the broker `new` leads a partition instead of `old`. With `stay`, it has no replica
+    /// yet, and gets that of `old`. Returns `None` if that is not possible.
     fn hand_over(
         &self,
         index: usize,

@@ -134,7 +134,8 @@ pub enum AdminCommand {
         broker: BrokerId,
         drained: bool,
     },
-    /// Cordons a data directory of a broker, or uncordons it (KIP-1066). The broker puts no new logs into a cordoned one.
+    /// Cordons a data directory of a broker, or uncordons it (KIP-1066). The broker puts no new logs into a cordoned
+    /// one.
     SetDataDirCordoned {
         broker: BrokerId,
         /// The path as the broker reports it.

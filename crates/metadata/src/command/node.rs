@@ -106,7 +106,8 @@ pub enum NodeCommand {
         broker_epoch: BrokerEpoch,
         commits: Vec<TierCommit>,
     },
-    /// Allows the sender to delete the objects that it has listed for a [`crate::Purge`], or reports that they are deleted.
+    /// Allows the sender to delete the objects that it has listed for a [`crate::Purge`], or reports that they are
+    /// deleted.
     AdvancePurge {
         topic: TopicId,
         since: MetadataVersion,

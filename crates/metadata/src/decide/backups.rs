@@ -24,8 +24,8 @@ pub(super) fn begin_backups(image: &ClusterImage, seed: u64) -> Decision {
     Decision::new(chosen.into_iter().collect(), CommandResponse::Done)
 }
 
-/// Registers `next` unless there is a later registration than `previous`. A broker with stale metadata would take its own
-/// cluster's catalog for a foreign one.
+/// Registers `next` unless there is a later registration than `previous`. A broker with stale metadata would take its
+/// own cluster's catalog for a foreign one.
 pub(super) fn register_catalog(
     image: &ClusterImage,
     previous: Option<&CatalogRegistration>,
@@ -42,8 +42,8 @@ pub(super) fn register_catalog(
 
 /// Creates a topic together with its records, so that no broker ever sees it empty.
 ///
-/// The leader epochs skip those that the source may have used after its last upload. So a consumer that has read further
-/// there detects the truncation.
+/// The leader epochs skip those that the source may have used after its last upload. So a consumer that has read
+/// further there detects the truncation.
 pub(super) fn restore_topic(
     image: &ClusterImage,
     disks: &ClusterDisks,

@@ -45,7 +45,8 @@ pub(super) fn allocate_producer_ids(
 /// - The replicas of the broker stay eligible to lead only after a clean shutdown (T17). Otherwise they are unverified,
 ///   until they have caught up or won a [comparison](crate::comparison). A single replica has nothing to be compared
 ///   with, and stays eligible if it has fsynced what it acknowledged.
-/// - A copy that has returned in a run that was never unfenced counts as lost again, until the new process finds it too.
+/// - A copy that has returned in a run that was never unfenced counts as lost again, until the new process finds it
+///   too.
 /// - A new process has to support the cluster's feature level.
 pub(super) fn register_broker(
     image: &ClusterImage,
@@ -191,7 +192,8 @@ pub(super) fn set_broker_drained(
     Ok(Decision::new(records, CommandResponse::Done))
 }
 
-/// Cordons a data directory, or uncordons it. The controllers don't know the paths of a broker, so the sender checks them.
+/// Cordons a data directory, or uncordons it. The controllers don't know the paths of a broker, so the sender checks
+/// them.
 pub(super) fn set_data_dir_cordoned(
     image: &ClusterImage,
     broker: BrokerId,
@@ -204,8 +206,8 @@ pub(super) fn set_data_dir_cordoned(
     Ok(Decision::new(record.into_iter().collect(), CommandResponse::Done))
 }
 
-/// Changes how fast replicas are moved. Removing a throttle that does not exist changes nothing, because Kafka's tools do
-/// so after each move.
+/// Changes how fast replicas are moved. Removing a throttle that does not exist changes nothing, because Kafka's tools
+/// do so after each move.
 pub(super) fn alter_move_throttles(image: &ClusterImage, changes: &[ThrottleChange]) -> Result<Decision, CommandError> {
     let set = changes.iter().filter(|change| change.bytes_per_second.is_some());
     if let Some(broker) = set.filter_map(|change| change.broker).find(|broker| image.broker(*broker).is_none()) {

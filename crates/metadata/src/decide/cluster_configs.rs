@@ -53,8 +53,8 @@ pub(super) fn alter(
         topics.iter().filter(|topic| topic.may_lose_records).map(|topic| topic.name.as_str()).collect();
     if !losing.is_empty() && !change.accept_deletion {
         return Err(invalid_config(format!(
-            "this change can delete records of {} ({}); confirm it with `highwater cluster config`, or set the config on \
-             these topics first",
+            "this change can delete records of {} ({}); confirm it with `highwater cluster config`, or set the config \
+             on these topics first",
             count(losing.len(), "topic"),
             losing[..losing.len().min(NAMED_TOPICS_MAX)].join(", ")
         )));

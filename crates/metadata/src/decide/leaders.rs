@@ -23,8 +23,8 @@ pub struct PreferredReturns {
 /// Returns the partitions that should return to their preferred leaders now: at most `per_broker_max` for each of these
 /// brokers. A broker that has just started has cold caches, and all clients of its partitions connect to it.
 ///
-/// Partitions for which `must_stay` is true are left out. So are those with a lost object, because their leader may be the only
-/// replica that can upload it again.
+/// Partitions for which `must_stay` is true are left out. So are those with a lost object, because their leader may be
+/// the only replica that can upload it again.
 ///
 /// **Example**: broker 1 restarts, and is the preferred leader of 70 partitions. With a maximum of 30, three calls
 /// return 30, 30 and 10 partitions, if the elections are held in between.

@@ -407,7 +407,8 @@ impl MirrorDecision<'_> {
         promoted.iter().try_for_each(|topic| self.promote(topic, true))
     }
 
-    /// A broker may apply these records one by one. The state comes first, so that nothing is mirrored in the new epoch.
+    /// A broker may apply these records one by one. The state comes first, so that nothing is mirrored in the new
+    /// epoch.
     fn promote(&mut self, topic: &TopicState, is_fail_over: bool) -> Result<(), CommandError> {
         // The cut-over that made the source take over from this cluster has left its fence here.
         let fence = fence_acl(&topic.name);

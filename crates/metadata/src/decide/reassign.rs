@@ -126,8 +126,8 @@ fn check_same_replication_factor(
 /// **Example**: a plan moves the only replica from broker 4 to broker 1. Before its turn comes, an operator gives the
 /// partition the replicas 1, 2 and 3. The planned move would delete two of them.
 ///
-/// **Example**: two operators remove brokers 4 and 5 at the same time. The first one has planned moves to broker 5 before
-/// that was drained.
+/// **Example**: two operators remove brokers 4 and 5 at the same time. The first one has planned moves to broker 5
+/// before that was drained.
 fn check_plan(
     image: &ClusterImage,
     old: &PartitionState,

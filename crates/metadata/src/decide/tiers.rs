@@ -82,9 +82,9 @@ fn tier_config(image: &ClusterImage, topic: TopicId) -> TierConfig {
     image.topic(topic).map_or_else(TierConfig::default, |topic| topic.config().tier)
 }
 
-/// Lets a new partition of an existing topic skip the leader epochs that restores of the metadata have skipped. The lost
-/// history may have had the partition, with objects. So its tier must be unverified, and its objects must be the later
-/// ones.
+/// Lets a new partition of an existing topic skip the leader epochs that restores of the metadata have skipped. The
+/// lost history may have had the partition, with objects. So its tier must be unverified, and its objects must be the
+/// later ones.
 pub(super) fn skip_lost_epochs(image: &ClusterImage, state: &mut PartitionState) {
     let restorations = i32::try_from(image.restorations).unwrap_or(i32::MAX);
     let skipped = LEADER_EPOCHS_SKIPPED.saturating_mul(restorations);

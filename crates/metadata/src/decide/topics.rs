@@ -54,9 +54,9 @@ pub(super) struct ConfigChanges<'a> {
 impl ConfigChanges<'_> {
     /// Returns whether an internal topic may have all these changes. There may be none.
     ///
-    /// Tools note on a topic which of its replicas they move, and they also move those of internal topics. The policy for
-    /// unclean elections is the only way to discard corrupt records, without which a coordinator can't load. With two
-    /// replicas, a broker can only be stopped without an outage if `min.insync.replicas` is 1.
+    /// Tools note on a topic which of its replicas they move, and they also move those of internal topics. The policy
+    /// for unclean elections is the only way to discard corrupt records, without which a coordinator can't load. With
+    /// two replicas, a broker can only be stopped without an outage if `min.insync.replicas` is 1.
     fn suit_internal_topics(&self) -> bool {
         let lists = self.lists.iter().map(|change| &change.key);
         let mut keys = self.set.keys().chain(self.unset).chain(lists);
@@ -318,8 +318,8 @@ fn new_topic_id(image: &ClusterImage, seed: u64) -> TopicId {
     TopicId::from_u128(u128::from(high) << 64 | u128::from(mix(version)))
 }
 
-/// Creates new partitions of a topic. All their replicas on unfenced brokers are in sync, because their logs are empty. A
-/// broker that is drained or has a full disk leads only if there is no other.
+/// Creates new partitions of a topic. All their replicas on unfenced brokers are in sync, because their logs are empty.
+/// A broker that is drained or has a full disk leads only if there is no other.
 fn new_partitions(
     image: &ClusterImage,
     disks: &ClusterDisks,

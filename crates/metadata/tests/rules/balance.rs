@@ -273,8 +273,8 @@ fn disks_of(
 }
 
 proptest! {
-    /// The disks of the brokers are full to different parts. No partition grows, so there is no other cause for a move than
-    /// the state of the beginning.
+    /// The disks of the brokers are full to different parts. No partition grows, so there is no other cause for a move
+    /// than the state of the beginning.
     #[test]
     fn a_cluster_with_full_disks_comes_to_rest_and_moves_partitions_again_only_to_free_disks_or_spread_racks(
         racks in prop::collection::vec(prop::option::of(0u8..3), 2..8), placed_on in 1u32..8, topics in topics(),

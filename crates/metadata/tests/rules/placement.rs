@@ -74,7 +74,10 @@ proptest! {
 
     #[test]
     fn a_broker_without_room_gets_a_replica_only_for_a_rack_or_the_replication_factor(
-        states in prop::collection::vec((0u8..3, 0usize..3), 1..8), partitions in 1usize..20, rf in 1usize..5, seed: u64,
+        states in prop::collection::vec((0u8..3, 0usize..3), 1..8),
+        partitions in 1usize..20,
+        rf in 1usize..5,
+        seed: u64,
     ) {
         let fills = [DiskFill::HasRoom, DiskFill::NearlyFull, DiskFill::Full];
         let with_state = |(id, (rack, fill)): (u32, &(u8, usize))| {

@@ -384,7 +384,8 @@ fn a_disk_that_was_missing_in_an_unclean_election_returns_as_a_copy_only_after_i
     assert!(wins_cleanly(cluster));
 }
 
-/// The next process may have either disk. If it has the mount point again, nothing shows it that its log is the wrong one.
+/// The next process may have either disk. If it has the mount point again, nothing shows it that its log is the wrong
+/// one.
 #[test]
 fn a_return_outlasts_its_process_only_if_that_was_unfenced() {
     for is_unfenced in [false, true] {

@@ -1,10 +1,11 @@
 //! The check for divergence (M4): is the log here still a prefix of the source's?
 //!
-//! Leader epochs can't tell, because the log has its own. So the mirror fetches its last records again, and compares them.
+//! Leader epochs can't tell, because the log has its own. So the mirror fetches its last records again, and compares
+//! them.
 //!
 //! Example: the mirror has copied the offsets 0 to 99. An unclean election at the source truncates its log to 90, and
-//! producers write other records from there on. Without the check, the mirror would continue at 100, and the two clusters
-//! would have different records at 90 to 99.
+//! producers write other records from there on. Without the check, the mirror would continue at 100, and the two
+//! clusters would have different records at 90 to 99.
 
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
@@ -46,8 +47,9 @@ impl From<PartitionError> for Failure {
 pub(crate) enum Checked {
     /// The source continues the log. `last_timestamp` is that of the log's last record.
     ///
-    /// `is_proven`: the log has no records, or the source has one of its last ones, or has taken over at its end. Otherwise
-    /// the source has deleted or compacted all that could be compared, and an unrelated topic would look the same.
+    /// `is_proven`: the log has no records, or the source has one of its last ones, or has taken over at its end.
+    /// Otherwise the source has deleted or compacted all that could be compared, and an unrelated topic would look the
+    /// same.
     Continues { last_timestamp: Option<TimestampMs>, source_end: Offset, is_proven: bool },
     /// The source has deleted all records up to `source_start`, which lies beyond the log's end.
     StartsLater { log_end: Offset, source_start: Offset, source_end: Offset },
@@ -135,8 +137,8 @@ pub(crate) async fn check(
             is_proven = true;
             if *known != digest(&record) {
                 return Err(Failure::Stop(format!(
-                    "the source has another record at offset {}, so it has lost records that were copied, for example by an \
-                     unclean leader election",
+                    "the source has another record at offset {}, so it has lost records that were copied, for example \
+                     by an unclean leader election",
                     record.offset
                 )));
             }
@@ -150,7 +152,8 @@ pub(crate) async fn check(
     })
 }
 
-/// Returns the source's next batch from the offset `from` on. `None`: compaction has removed all up to the high watermark.
+/// Returns the source's next batch from the offset `from` on. `None`: compaction has removed all up to the high
+/// watermark.
 async fn fetch_batch(
     source: &Source,
     at: &SourcePartition,
@@ -172,8 +175,8 @@ pub(crate) enum Probed {
     NothingBelow(Offset),
 }
 
-/// Finds out whether the source has any record from the offset `from` on. Kafka before 4.0 can compact away the end of a
-/// log (KAFKA-17076). But a quota, or the other partitions of a fetch, also cause a response without records.
+/// Finds out whether the source has any record from the offset `from` on. Kafka before 4.0 can compact away the end of
+/// a log (KAFKA-17076). But a quota, or the other partitions of a fetch, also cause a response without records.
 pub(crate) async fn probe(source: &Source, at: &SourcePartition, from: Offset) -> Result<Probed, SourceError> {
     let mut high_watermark = Offset::MAX;
     for _ in 0..EMPTY_FETCHES {

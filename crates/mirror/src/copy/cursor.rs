@@ -65,9 +65,9 @@ pub(super) struct Cursor {
     pub progress: Arc<Mutex<Progress>>,
 }
 
-/// Returns whether a producer of this cluster may have, or may get, this id of a mirrored batch. The log would take that
-/// producer's first batches for duplicates. If the source has taken over from this cluster, its records have the ids of
-/// this cluster's earlier producers, which is no danger.
+/// Returns whether a producer of this cluster may have, or may get, this id of a mirrored batch. The log would take
+/// that producer's first batches for duplicates. If the source has taken over from this cluster, its records have the
+/// ids of this cluster's earlier producers, which is no danger.
 fn is_ambiguous(image: &ClusterImage, adopts: bool, id: ProducerId) -> bool {
     image.is_own_producer_id(id) && !(adopts && id < image.next_producer_id.0)
 }
@@ -160,9 +160,9 @@ impl Cursor {
 
     /// Appends the next filler towards `to`. Returns the position after it.
     ///
-    /// If the source has deleted everything before `to`, the markers of the transactions that are open here may be gone.
-    /// So the first offsets get abort markers. No reader is to get these transactions' records, which are deleted next. A
-    /// transaction that is still open at the source begins again here with its next batch.
+    /// If the source has deleted everything before `to`, the markers of the transactions that are open here may be
+    /// gone. So the first offsets get abort markers. No reader is to get these transactions' records, which are deleted
+    /// next. A transaction that is still open at the source begins again here with its next batch.
     pub fn fill(
         &mut self,
         position: MirrorPosition,

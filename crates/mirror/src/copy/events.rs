@@ -16,8 +16,8 @@ use crate::source::{Fetched, SourceError, SourcePartition};
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The least time between two fetches that bring nothing, in case the source does not wait for records.
 const EMPTY_FETCH_INTERVAL: Duration = Duration::from_millis(10);
-/// The time for which the source's log must end too early before the topic stops. An outdated leader has a short log too,
-/// and the source's other brokers name its successor meanwhile.
+/// The time for which the source's log must end too early before the topic stops. An outdated leader has a short log
+/// too, and the source's other brokers name its successor meanwhile.
 const SHORT_LOG_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The result of a request. A `ticket` is that of the partition's cursor when the request began.
@@ -170,7 +170,8 @@ impl Copier {
         }
     }
 
-    /// Returns the pause before the source is tried again. It grows to 2 s while the source is away or rejects the password.
+    /// Returns the pause before the source is tried again. It grows to 2 s while the source is away or rejects the
+    /// password.
     fn source_pause(&self) -> Duration {
         RETRY_PAUSE * self.mirror.source.failures().clamp(1, 8)
     }
@@ -213,7 +214,12 @@ impl Copier {
         };
         cursor.phase = Phase::Halted;
         let why = format!("partition {}: {why}", tp.partition);
-        tracing::error!(mirror = self.mirror.name, topic = %cursor.topic.name, why, "the mirror stops a topic, which keeps its records");
+        tracing::error!(
+            mirror = self.mirror.name,
+            topic = %cursor.topic.name,
+            why,
+            "the mirror stops a topic, which keeps its records"
+        );
         let stop = MirrorUpdate::Stop { topic: tp.topic, first_epoch: cursor.mirror().first_epoch, why };
         let mirror = Arc::clone(&self.mirror);
         self.requests.push(Box::pin(async move {
@@ -238,7 +244,8 @@ impl Cursor {
             }
             Checked::EndsEarlier { log_end, source_end } => {
                 let why = format!(
-                    "the source's log ends at offset {source_end}, so it has lost records that were copied up to offset {log_end}"
+                    "the source's log ends at offset {source_end}, so it has lost records that were copied up to \
+                     offset {log_end}"
                 );
                 let has_lasted = self.short_since.get_or_insert_with(Instant::now).elapsed() >= SHORT_LOG_PATIENCE;
                 return Err(if has_lasted { Failure::Stop(why) } else { Failure::Retry(why) });

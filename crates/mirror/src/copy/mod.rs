@@ -255,7 +255,8 @@ impl Copier {
         self.requests.push(Box::pin(async move { Event::Metadata(mirror.source.metadata(Some(&names)).await) }));
     }
 
-    /// Opens a new connection to a broker. Its partitions are checked after that, because the broker may have restarted.
+    /// Opens a new connection to a broker. Its partitions are checked after that, because the broker may have
+    /// restarted.
     fn open_link(&mut self, broker: i32) {
         self.links.insert(broker, Link::Opening);
         self.start_over_at(broker, None);

@@ -1,10 +1,10 @@
 //! Turns the records in a response of the source into the batches of one append. Nothing here does I/O.
 //!
-//! A batch keeps all its bytes but the leader epoch, which no CRC covers. Kafka's compaction leaves gaps between batches,
-//! and a log here has none, so fillers close them.
+//! A batch keeps all its bytes but the leader epoch, which no CRC covers. Kafka's compaction leaves gaps between
+//! batches, and a log here has none, so fillers close them.
 //!
-//! Example: the log ends at offset 7, and the response has batches with the offsets 5 to 9 and 12 to 14. The plan has the
-//! records 7 to 9 of the first batch, a filler for 10 and 11, and the second batch.
+//! Example: the log ends at offset 7, and the response has batches with the offsets 5 to 9 and 12 to 14. The plan has
+//! the records 7 to 9 of the first batch, a filler for 10 and 11, and the second batch.
 
 use bytes::{Bytes, BytesMut};
 use highwater_record::{
@@ -54,8 +54,8 @@ pub(crate) fn next_batch(records: &mut Bytes) -> Result<Option<Batch>, Failure> 
         Err(BatchError::Truncated { .. }) => return Ok(None),
         Err(BatchError::Magic { found: format @ (0 | 1), .. }) => {
             return Err(Failure::Stop(format!(
-                "the source's record at offset {offset} has message format {format}, from before Kafka 0.11, and only format 2 \
-                 can be mirrored"
+                "the source's record at offset {offset} has message format {format}, from before Kafka 0.11, and only \
+                 format 2 can be mirrored"
             )));
         }
         Err(error) => return Err(corrupt(error)),
@@ -88,8 +88,8 @@ pub(crate) fn abort_marker(producer: &ProducerDescription, offset: Offset, leade
 }
 
 impl Plan {
-    /// Plans as much of `records` as one append can take. Fails only if that is nothing; the next fetch then begins at the
-    /// batch that has failed.
+    /// Plans as much of `records` as one append can take. Fails only if that is nothing; the next fetch then begins at
+    /// the batch that has failed.
     pub fn new(mut records: Bytes, target: &Target<'_>) -> Result<Self, Failure> {
         let mut plan = Self::default();
         let mut stamped = BytesMut::with_capacity(records.len());

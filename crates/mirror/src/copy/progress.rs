@@ -1,5 +1,5 @@
-//! What a leader knows of its partition at the source, and the two rules by which it notices that it has missed something
-//! that compaction removed. Nothing here does I/O.
+//! What a leader knows of its partition at the source, and the two rules by which it notices that it has missed
+//! something that compaction removed. Nothing here does I/O.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,7 +29,8 @@ pub(crate) struct Progress {
     caught_up_at: Option<TimestampMs>,
     /// The source's last stable offset in the previous response.
     source_stable: Offset,
-    /// The source's leader epoch in which the log was found to be a prefix of the source's, and the source's log end then.
+    /// The source's leader epoch in which the log was found to be a prefix of the source's, and the source's log end
+    /// then.
     checked: Option<(LeaderEpoch, Offset)>,
     pub problem: Option<String>,
 }
@@ -87,11 +88,11 @@ impl Progress {
         }
     }
 
-    /// Fails if the offsets that the source has compacted may have had tombstones, which are gone now. The log would keep
-    /// the deleted keys forever. `known_before` is when the log had caught up before this leader began.
+    /// Fails if the offsets that the source has compacted may have had tombstones, which are gone now. The log would
+    /// keep the deleted keys forever. `known_before` is when the log had caught up before this leader began.
     ///
-    /// Example: `delete.retention.ms` is a day. The log has `k=v` at offset 10, and the mirror is cut off for two days. The
-    /// source gets a tombstone for `k` at offset 50, and later removes both records. The mirror only finds a gap.
+    /// Example: `delete.retention.ms` is a day. The log has `k=v` at offset 10, and the mirror is cut off for two days.
+    /// The source gets a tombstone for `k` at offset 50, and later removes both records. The mirror only finds a gap.
     pub fn check_gap(
         &self,
         known_before: Option<TimestampMs>,
@@ -103,19 +104,21 @@ impl Progress {
             return Ok(());
         }
         Err(Failure::Stop(format!(
-            "the mirror was {} behind, and the source's compaction keeps tombstones for only {} (delete.retention.ms), so keys \
-             that were deleted there may still exist here",
+            "the mirror was {} behind, and the source's compaction keeps tombstones for only {} (delete.retention.ms), \
+             so keys that were deleted there may still exist here",
             units::format_duration(behind),
             units::format_duration(delete_retention)
         )))
     }
 
-    /// Takes a response whose records were appended. Fails if a transaction is open here although it has ended at the source.
+    /// Takes a response whose records were appended. Fails if a transaction is open here although it has ended at the
+    /// source.
     ///
-    /// Kafka does not read the offsets of a response at one moment. So the last stable offset counts with the next response.
+    /// Kafka does not read the offsets of a response at one moment. So the last stable offset counts with the next
+    /// response.
     ///
-    /// After a restart of the source, its high watermark may fall back into a transaction that has ended, and take the last
-    /// stable offset with it. The marker is then still to come, but below the source's log end at the check.
+    /// After a restart of the source, its high watermark may fall back into a transaction that has ended, and take the
+    /// last stable offset with it. The marker is then still to come, but below the source's log end at the check.
     pub fn on_appended(
         &mut self,
         fetched: &FetchedPartition,
@@ -140,7 +143,8 @@ impl Progress {
             return Ok(());
         }
         Err(Failure::Stop(format!(
-            "the transaction at offset {last_stable} has ended at the source, which deleted its marker before it was copied"
+            "the transaction at offset {last_stable} has ended at the source, which deleted its marker before it was \
+             copied"
         )))
     }
 

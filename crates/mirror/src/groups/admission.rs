@@ -120,7 +120,9 @@ async fn try_to_move(mirror: &RunningMirror, group: &GroupId) -> Result<Option<S
     if let Err(reason) = Box::pin(store_last_copy(mirror, &topics, group, &target, copy)).await {
         return Ok(Some(reason));
     }
-    tracing::info!(mirror = mirror.name, %group, "the group has moved to this cluster, and continues at its offsets of the source");
+    tracing::info!(
+        mirror = mirror.name, %group, "the group has moved to this cluster, and continues at its offsets of the source"
+    );
     if let Some(listed) = mirror.groups.listed.lock().get_mut(group) {
         listed.report.has_moved = true;
         listed.report.has_source_members = false;
@@ -128,8 +130,9 @@ async fn try_to_move(mirror: &RunningMirror, group: &GroupId) -> Result<Option<S
     Ok(None)
 }
 
-/// Returns whether the group is a queue at the source, and its offsets in the mirrored topics, once it has no members there.
-/// `is_known`: the source's group is the same application as the one here, even if it has not committed in those topics.
+/// Returns whether the group is a queue at the source, and its offsets in the mirrored topics, once it has no members
+/// there. `is_known`: the source's group is the same application as the one here, even if it has not committed in those
+/// topics.
 async fn last_offsets(
     mirror: &RunningMirror,
     topics: &GroupTopics<'_>,
@@ -161,8 +164,8 @@ async fn last_offsets(
     Ok((Some(found.is_queue), selected))
 }
 
-/// Fails if the group needs topics that the mirror leaves out, or has yet to copy. If these were added after the move, running
-/// members would get their partitions before the offsets are copied.
+/// Fails if the group needs topics that the mirror leaves out, or has yet to copy. If these were added after the move,
+/// running members would get their partitions before the offsets are copied.
 async fn check_has_its_topics(
     mirror: &RunningMirror,
     topics: &GroupTopics<'_>,
@@ -197,7 +200,8 @@ async fn check_has_its_topics(
     };
     let Some(Omission::Topics { left_out, .. }) = needed else { return Ok(()) };
     Err(Obstacle::Wait(format!(
-        "it also uses {}, which the mirror leaves out: add them to --topics or --exclude with `highwater mirror alter {}`",
+        "it also uses {}, which the mirror leaves out: add them to --topics or --exclude with `highwater mirror alter \
+         {}`",
         some_of("topic", &left_out),
         mirror.name
     )))

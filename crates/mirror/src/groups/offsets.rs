@@ -1,7 +1,8 @@
 //! Which of the source's offsets fit the topics here, and how they are stored.
 //!
-//! The source names the topic of an offset, and neither its id nor its history. So an offset counts only while the mirror
-//! knows that both clusters have the same records, and if the source still has the same topic after the offset was read.
+//! The source names the topic of an offset, and neither its id nor its history. So an offset counts only while the
+//! mirror knows that both clusters have the same records, and if the source still has the same topic after the offset
+//! was read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,8 +119,8 @@ impl<'a> GroupTopics<'a> {
         found.zip(topic.mirror.as_ref()).is_some_and(|(found, state)| state.has_source_id(found.id))
     }
 
-    /// Returns those of the source's offsets that are in these topics. A promoted topic will not get the partitions that
-    /// the source has added since.
+    /// Returns those of the source's offsets that are in these topics. A promoted topic will not get the partitions
+    /// that the source has added since.
     pub fn select(&self, offsets: Vec<SourceOffset>) -> Vec<CopiedOffset> {
         let select = |SourceOffset { topic, partition, offset, metadata }| {
             let topic = *self.by_name.get(topic.as_str())?;

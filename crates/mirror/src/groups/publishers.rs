@@ -1,4 +1,5 @@
-//! The publishers of the service `Records` keep their sequence numbers as offsets of groups, which a mirror does not copy.
+//! The publishers of the service `Records` keep their sequence numbers as offsets of groups, which a mirror does not
+//! copy.
 
 use highwater_broker::requests::Caller;
 use highwater_coordination::group::Request;
@@ -8,8 +9,8 @@ use crate::service::Broker;
 
 /// Deletes the sequence numbers in these topics, of the publishers that this broker coordinates.
 ///
-/// Example: a publisher has stored request 2 here, and requests 3 and 4 at the source that has taken over. After the way
-/// back, this cluster would reject request 5 forever. Without a stored number, it takes any.
+/// Example: a publisher has stored request 2 here, and requests 3 and 4 at the source that has taken over. After the
+/// way back, this cluster would reject request 5 forever. Without a stored number, it takes any.
 ///
 /// The call may arrive after a promotion, when publishers store numbers here again. So it reads the numbers, confirms
 /// that the topics are still mirrored, and deletes only the numbers that it has read.

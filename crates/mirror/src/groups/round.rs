@@ -1,8 +1,8 @@
 //! Reads the offsets of the groups that this broker coordinates, with few requests.
 //!
-//! A source may have thousands of groups that have nothing to do with the mirror. These *unrelated* groups take turns, so a
-//! group that begins to read a mirrored topic is noticed after some rounds. The admission of a member does not depend on
-//! that, because it asks the source about its own group.
+//! A source may have thousands of groups that have nothing to do with the mirror. These *unrelated* groups take turns,
+//! so a group that begins to read a mirrored topic is noticed after some rounds. The admission of a member does not
+//! depend on that, because it asks the source about its own group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

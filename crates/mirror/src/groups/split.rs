@@ -1,8 +1,8 @@
 //! Notices a group that has moved here, and is in use at the source too. That happens, for example, after somebody has
 //! tried a consumer here with the group's id.
 //!
-//! Example: partition 0 moves at offset 100, and is read up to 1,000 here. The source's group commits 300. Its application
-//! would skip 700 records if it came here now.
+//! Example: partition 0 moves at offset 100, and is read up to 1,000 here. The source's group commits 300. Its
+//! application would skip 700 records if it came here now.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,9 @@ use crate::service::RunningMirror;
 use crate::source::SourceGroup;
 
 /// The problem of such a group.
-pub(super) const PROBLEM: &str = "the group has moved here, and is still in use at the source; if this cluster is right, stop \
-     it at the source, and delete it there; to follow the source again, stop its members here, and delete it here";
+pub(super) const PROBLEM: &str = "the group has moved here, and is still in use at the source; if this cluster is \
+     right, stop it at the source, and delete it there; to follow the source again, stop its members here, and delete \
+     it here";
 
 /// The observations of one group in all rounds so far.
 #[derive(Debug, Clone, Default)]

@@ -120,7 +120,8 @@ pub(crate) fn conflicts(mirror: &RunningMirror, image: &ClusterImage, metadata: 
     mirror.patterns().topics(metadata).into_iter().filter_map(conflict).collect()
 }
 
-/// Describes the source's topics that match, and that the manager has yet to create or to stop. `metadata` has all topics.
+/// Describes the source's topics that match, and that the manager has yet to create or to stop. `metadata` has all
+/// topics.
 pub(crate) fn pending_changes(mirror: &RunningMirror, image: &ClusterImage, metadata: &Metadata) -> Vec<String> {
     let new = metadata.topics.keys().filter(|name| mirror.is_to_be_created(image, name));
     let new = new.map(|name| format!("topic {} is new at the source, and not mirrored yet", quoted(name)));
@@ -214,8 +215,8 @@ fn how_deleted(metadata: &Metadata, topic: &TopicState) -> Option<&'static str> 
     }
 }
 
-/// Stops the topics that all of the source's brokers call deleted, in this round and in the one `before`. Returns those of
-/// this round.
+/// Stops the topics that all of the source's brokers call deleted, in this round and in the one `before`. Returns those
+/// of this round.
 async fn stop_deleted(
     mirror: &RunningMirror,
     image: &ClusterImage,
@@ -237,7 +238,9 @@ async fn stop_deleted(
         let Some(why) = verdicts.and_then(|mut verdicts| verdicts.pop()) else { continue };
         deleted.insert(topic.id);
         if before.contains(&topic.id) {
-            tracing::error!(mirror = mirror.name, topic = %topic.name, why, "the mirror stops a topic, which keeps its records");
+            tracing::error!(
+                mirror = mirror.name, topic = %topic.name, why, "the mirror stops a topic, which keeps its records"
+            );
             // After a failure, the next round tries again.
             let _ = mirror
                 .update(MirrorUpdate::Stop { topic: topic.id, first_epoch: state.first_epoch, why: why.to_owned() })

@@ -1,5 +1,5 @@
-//! Before a mirror is created, each broker tries the source, and compares the partitions that the mirror would adopt. The
-//! operator gets all obstacles at once.
+//! Before a mirror is created, each broker tries the source, and compares the partitions that the mirror would adopt.
+//! The operator gets all obstacles at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,8 @@ pub(crate) struct Adoption {
 }
 
 impl MirrorService {
-    /// Fails unless each broker can use the source, and the `adopted` topics can continue with its records. Returns warnings.
+    /// Fails unless each broker can use the source, and the `adopted` topics can continue with its records. Returns
+    /// warnings.
     pub(super) async fn prepare(
         &self,
         name: &str,
@@ -68,15 +69,15 @@ impl MirrorService {
         if obstacles.is_empty() {
             return Ok(warnings);
         }
-        let heading = "these topics can't be adopted; to copy one again, save the records that only this cluster has, and \
-                       delete it here";
+        let heading = "these topics can't be adopted; to copy one again, save the records that only this cluster has, \
+                       and delete it here";
         let partitions = |rest: &[String]| words::join(rest.iter().filter_map(|obstacle| obstacle.split(':').next()));
         Err(RequestError::invalid(listed(heading, &obstacles, partitions)))
     }
 }
 
-/// Finds out whether the source continues the logs of these partitions, which this broker leads. Reports the first obstacle
-/// of each topic, because the remedy applies to the whole topic.
+/// Finds out whether the source continues the logs of these partitions, which this broker leads. Reports the first
+/// obstacle of each topic, because the remedy applies to the whole topic.
 pub(crate) async fn check_adoption(
     broker: &Broker,
     source: &Source,

@@ -1,5 +1,5 @@
-//! Creates a mirror. Each kind of request that the mirror will send is tried first, so that a wrong address, password or
-//! permission is reported to the operator and not to a log.
+//! Creates a mirror. Each kind of request that the mirror will send is tried first, so that a wrong address, password
+//! or permission is reported to the operator and not to a log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -67,8 +67,8 @@ struct Survey<'a> {
 impl MirrorService {
     /// Checks the source, and creates a mirror with the topics that match now. Returns what is copied, and what is not.
     ///
-    /// Fails, and changes nothing, if a broker can't use the source, if a permission is missing there, or if a topic can't
-    /// be created here.
+    /// Fails, and changes nothing, if a broker can't use the source, if a permission is missing there, or if a topic
+    /// can't be created here.
     pub async fn create(&self, caller: &Caller, new: NewMirror) -> Result<MirrorPlan, RequestError> {
         let image = self.broker.api.link.known_image().await?;
         self.broker.api.access.check_cluster(caller, Operation::Alter)?;
@@ -101,8 +101,8 @@ impl MirrorService {
         let existing: Vec<&str> = names.iter().copied().filter(|name| image.topic_by_name(name).is_some()).collect();
         if !existing.is_empty() && !adopts {
             return Err(RequestError::invalid(format!(
-                "this cluster has {} already: delete it here, or leave it out with --exclude; if the source has taken over from \
-                 this cluster, use --adopt",
+                "this cluster has {} already: delete it here, or leave it out with --exclude; if the source has taken \
+                 over from this cluster, use --adopt",
                 some_of("topic", &existing)
             )));
         }
@@ -120,7 +120,8 @@ impl MirrorService {
             let forgotten = self.broker.call_all::<()>(&name, &NodeCall::ForgetPublishers(adopted)).await;
             plan.warnings.extend(forgotten.err().map(|error| {
                 format!(
-                    "publishers may keep their old sequence numbers ({}): delete the groups {PUBLISHER_PREFIX}* before they return",
+                    "publishers may keep their old sequence numbers ({}): delete the groups {PUBLISHER_PREFIX}* before \
+                     they return",
                     error.message
                 )
             }));
@@ -193,11 +194,14 @@ impl<'a> Survey<'a> {
             let kept = Duration::from_millis(config.delete_retention_ms);
             let short_retention = (config.cleanup_policy.compacts() && kept < DELETE_RETENTION_MIN).then(|| {
                 let kept = units::format_duration(kept);
-                format!("delete.retention.ms is only {kept}, and a topic stops if its copy is behind for longer: raise it at the source")
+                format!(
+                    "delete.retention.ms is only {kept}, and a topic stops if its copy is behind for longer: raise it \
+                     at the source"
+                )
             });
             let no_id = topic.id.is_nil().then(|| {
-                "no topic id at the source, so the mirror may not notice if a topic is deleted and created again: raise \
-                 inter.broker.protocol.version to 2.8 there first"
+                "no topic id at the source, so the mirror may not notice if a topic is deleted and created again: \
+                 raise inter.broker.protocol.version to 2.8 there first"
                     .to_owned()
             });
             let not_copied = not_copied.into_iter().map(|config| format!("not copied: {config}"));
@@ -252,7 +256,8 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
-    /// Warns of dead-letter topics that are not among `topics`. A queue can't be created here without its dead-letter topic.
+    /// Warns of dead-letter topics that are not among `topics`. A queue can't be created here without its dead-letter
+    /// topic.
     async fn look_at_queues(&mut self, queues: &[&str], topics: &[&str]) {
         let configs = join_all(queues.iter().map(|queue| self.source.group_configs(queue))).await;
         for (queue, configs) in queues.iter().zip(self.successes(configs)) {
@@ -261,8 +266,8 @@ impl<'a> Survey<'a> {
                 dead_letters.filter(|(_, topic)| !topic.is_empty() && !topics.contains(&topic.as_str()))
             {
                 self.plan.warnings.push(format!(
-                    "queue {}: its dead-letter topic {} is not mirrored, and the queue is only copied if that topic exists \
-                     here: include it in --topics, or create it",
+                    "queue {}: its dead-letter topic {} is not mirrored, and the queue is only copied if that topic \
+                     exists here: include it in --topics, or create it",
                     quoted(queue),
                     quoted(&topic)
                 ));
@@ -273,7 +278,8 @@ impl<'a> Survey<'a> {
     async fn look_at_acls(&mut self) {
         let topics: Vec<_> = self.topics.iter().map(|topic| &topic.name).collect();
         let acls = self.source.acls().await;
-        // The source hides topics, and the offsets in them, from a user without Describe. But their ACLs give them away.
+        // The source hides topics, and the offsets in them, from a user without Describe. But their ACLs give them
+        // away.
         let is_hidden = |acl: &&Acl| {
             acl.resource_type == ResourceType::Topic
                 && self.plan.groups.iter().any(|group| acl.name.starts_with(group))
@@ -291,8 +297,8 @@ impl<'a> Survey<'a> {
             Ok(acls) => match acls.iter().filter(|acl| is_for_applications(acl, self.patterns, &topics)).count() {
                 0 => return,
                 count => format!(
-                    "the source has {} for these topics and groups: copy them with `highwater mirror copy-acls`, and create their users \
-                     again, because the source does not reveal passwords",
+                    "the source has {} for these topics and groups: copy them with `highwater mirror copy-acls`, and \
+                     create their users again, because the source does not reveal passwords",
                     words::count(count, "ACL")
                 ),
             },

@@ -38,7 +38,8 @@ pub struct CutOver {
 impl MirrorService {
     /// Promotes topics once they have all of the source's records, and returns the status after that.
     ///
-    /// After an error whose outcome is known, the topics follow the source. A repeated request waits for the same cut-over.
+    /// After an error whose outcome is known, the topics follow the source. A repeated request waits for the same
+    /// cut-over.
     pub async fn cut_over(&self, caller: &Caller, request: CutOver) -> Result<MirrorStatus, RequestError> {
         let name = &request.mirror;
         let mirror = self.authorized(caller, Operation::Alter, name).await?;
@@ -170,7 +171,8 @@ async fn plan_fence(
         .await
         .map_err(|error| RequestError::invalid(format!("the source can't be fenced: {error}; or {advice}")))?;
     let plan = |topic: &Arc<TopicState>| {
-        // With allow.everyone.if.no.acl.found, the first ACL of a topic would also lock out its consumers and the mirror.
+        // With allow.everyone.if.no.acl.found, the first ACL of a topic would also lock out its consumers and the
+        // mirror.
         if !acls.iter().any(|acl| applies_to(acl, ResourceType::Topic, topic.name.as_str())) {
             return Err(RequestError::invalid(format!(
                 "topic {} has no ACLs at the source, so it can't be fenced: {advice}",

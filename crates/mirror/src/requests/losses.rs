@@ -1,5 +1,5 @@
-//! Gathers current facts for the final steps of a move, and stops these steps at a loss. The periodic reports may be some
-//! rounds old. [`mirror_losses`] judges the facts.
+//! Gathers current facts for the final steps of a move, and stops these steps at a loss. The periodic reports may be
+//! some rounds old. [`mirror_losses`] judges the facts.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -66,8 +66,8 @@ impl RunningMirror {
         mirror_status(&self.broker.api.image(), &self.name, &reports, self.broker.now()).unwrap_or_default()
     }
 
-    /// Returns the status, with the problems and omissions that the source shows now. This broker asks the source itself,
-    /// so that a cut-over does not depend on all others.
+    /// Returns the status, with the problems and omissions that the source shows now. This broker asks the source
+    /// itself, so that a cut-over does not depend on all others.
     pub(super) async fn surveyed_status(&self) -> Result<MirrorStatus, SourceError> {
         let deadline = Instant::now() + SURVEY_PATIENCE;
         let (problems, mut omissions) = loop {

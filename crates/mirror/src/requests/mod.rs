@@ -1,4 +1,5 @@
-//! The requests of operators about mirrors. Those that change something need Alter on the cluster, and the others Describe.
+//! The requests of operators about mirrors. Those that change something need Alter on the cluster, and the others
+//! Describe.
 
 mod adopt;
 mod create;
@@ -41,7 +42,8 @@ fn applies_to(acl: &Acl, resource_type: ResourceType, name: &str) -> bool {
     acl.resource_type == resource_type && filter.matches(acl)
 }
 
-/// Returns whether the applications that use these topics need an ACL of the source. Those that administer it do not move.
+/// Returns whether the applications that use these topics need an ACL of the source. Those that administer it do not
+/// move.
 ///
 /// Topics that the source gets later are mirrored without a look at their ACLs. So a Deny for a prefix always counts.
 fn is_for_applications(acl: &Acl, patterns: &Patterns, topics: &[&highwater_types::TopicName]) -> bool {
@@ -141,8 +143,8 @@ impl MirrorService {
         self.execute(caller, name, MirrorCommand::SetRate { bytes_per_second_max }).await
     }
 
-    /// Promotes topics as they are, and needs no source for that. Without `topics`, promotes all, and admits the members of
-    /// all groups. Returns the status just before, which says what was not copied.
+    /// Promotes topics as they are, and needs no source for that. Without `topics`, promotes all, and admits the
+    /// members of all groups. Returns the status just before, which says what was not copied.
     ///
     /// Fails if that status has a loss, unless `accepts_loss` is set.
     pub async fn fail_over(
@@ -163,8 +165,8 @@ impl MirrorService {
         self.execute(caller, name, MirrorCommand::FailOver { topics: ids }).await.map(|()| before)
     }
 
-    /// Deletes topics that are not promoted, and copies them again. Also takes the names of topics that were deleted here.
-    /// Deletes nothing unless the source has all of them.
+    /// Deletes topics that are not promoted, and copies them again. Also takes the names of topics that were deleted
+    /// here. Deletes nothing unless the source has all of them.
     pub async fn restart(&self, caller: &Caller, name: &str, topics: &[String]) -> Result<(), RequestError> {
         let mirror = self.authorized(caller, Operation::Alter, name).await?;
         if topics.is_empty() {
@@ -188,8 +190,8 @@ impl MirrorService {
 
     /// Deletes a mirror. Its promoted topics stay, and their groups first get the source's last offsets.
     ///
-    /// Fails if it has other topics, unless `deletes_topics` is set. Fails if it leaves records or offsets behind, unless
-    /// `accepts_loss` is set. Returns these losses.
+    /// Fails if it has other topics, unless `deletes_topics` is set. Fails if it leaves records or offsets behind,
+    /// unless `accepts_loss` is set. Returns these losses.
     pub async fn delete(
         &self,
         caller: &Caller,
@@ -217,8 +219,8 @@ impl MirrorService {
         self.execute(caller, name, MirrorCommand::Delete { deletes_topics }).await.map(|()| losses)
     }
 
-    /// Returns the source's ACLs that the applications of the mirrored topics and groups need. Creates none: the first ACL
-    /// of a cluster can turn its access control on, and a source must not grant permissions here.
+    /// Returns the source's ACLs that the applications of the mirrored topics and groups need. Creates none: the first
+    /// ACL of a cluster can turn its access control on, and a source must not grant permissions here.
     pub async fn source_acls(&self, caller: &Caller, name: &str) -> Result<Vec<Acl>, RequestError> {
         let mirror = self.authorized(caller, Operation::Alter, name).await?;
         let before = self.broker.api.image();
@@ -231,7 +233,8 @@ impl MirrorService {
         acls.retain(|acl| !fences.contains(acl));
         let (mut acls, others): (Vec<_>, Vec<_>) =
             acls.into_iter().partition(|acl| is_for_applications(acl, &mirror.patterns(), &topics));
-        // An Allow for all topics or for a prefix also covers this cluster's own topics, so it needs all its exceptions.
+        // An Allow for all topics or for a prefix also covers this cluster's own topics, so it needs all its
+        // exceptions.
         let is_exception = |deny: &Acl| {
             deny.resource_type != ResourceType::Cluster && acls.iter().any(|allow| deny.may_override(allow))
         };

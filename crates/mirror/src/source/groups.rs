@@ -107,7 +107,8 @@ impl Source {
         (groups, errors)
     }
 
-    /// Returns the offsets of as many of these groups as `requests_max` requests can ask for. Earlier groups come first.
+    /// Returns the offsets of as many of these groups as `requests_max` requests can ask for. Earlier groups come
+    /// first.
     pub async fn offsets_of(&self, groups: Vec<SourceGroup>, requests_max: usize) -> Vec<GroupOffsets> {
         let mut batches: Vec<Vec<SourceGroup>> = Vec::new();
         // For each coordinator, the most groups in a request, and the batch that is being filled.

@@ -39,8 +39,8 @@ const QUOTED_LETTERS_MAX: usize = 300;
 
 /// The addresses and credentials of sources. They are kept out of the metadata, which reaches every node and backup.
 pub trait SourceDirectory: Send + Sync + 'static {
-    /// Returns the current settings of a mirror's source: the same `Arc` for as long as they are unchanged. An error is a
-    /// sentence for an operator.
+    /// Returns the current settings of a mirror's source: the same `Arc` for as long as they are unchanged. An error is
+    /// a sentence for an operator.
     fn settings<'a>(&'a self, mirror: &'a str) -> BoxFuture<'a, Result<Arc<SourceSettings>, String>>;
 }
 
@@ -198,7 +198,8 @@ impl Source {
         known().ok_or_else(|| SourceError::new("the source names no broker"))
     }
 
-    /// Sends a request to a broker, on the connection that all calls but fetches share. `None`: to any that can be reached.
+    /// Sends a request to a broker, on the connection that all calls but fetches share. `None`: to any that can be
+    /// reached.
     async fn call<R: Request + 'static>(
         &self,
         broker: Option<i32>,
@@ -223,8 +224,8 @@ impl Source {
 
     /// Returns the shared connection to a broker, for a request of `api`.
     ///
-    /// A request to any broker may follow no request for metadata. So it reads the settings again: an operator may just have
-    /// changed to a user who can create the fence.
+    /// A request to any broker may follow no request for metadata. So it reads the settings again: an operator may just
+    /// have changed to a user who can create the fence.
     pub async fn shared_connection(&self, broker: Option<i32>, api: ApiKey) -> Result<Connection, SourceError> {
         if broker.is_none() {
             self.reload().await?;
@@ -303,7 +304,8 @@ impl Source {
         let found = metadata.cluster_id.as_deref().unwrap_or_default();
         if let Some(expected) = self.cluster_id.as_deref().filter(|expected| *expected != found) {
             return Err(SourceError::new(format!(
-                "the broker at {} belongs to cluster {}, and the source is cluster {expected}: correct the address in {}.toml",
+                "the broker at {} belongs to cluster {}, and the source is cluster {expected}: correct the address in \
+                 {}.toml",
                 quoted(&connection.address().to_string()),
                 quoted(found),
                 self.mirror

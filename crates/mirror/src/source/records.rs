@@ -70,8 +70,8 @@ impl FetchedPartition {
     }
 }
 
-/// Fetches from each partition at its offset, as a consumer without a fetch session. The first partitions are served first.
-/// Returns no records of a topic with another id.
+/// Fetches from each partition at its offset, as a consumer without a fetch session. The first partitions are served
+/// first. Returns no records of a topic with another id.
 pub(crate) async fn fetch(
     connection: &Connection,
     from: &[(SourcePartition, Offset)],
@@ -130,8 +130,9 @@ pub(crate) async fn fetch(
     Ok(Fetched { throttle, partitions })
 }
 
-/// Replaces the records that a fetch by name has got from another topic of that name by an error. Kafka 2.8 and 3.0 have
-/// topic ids, but not in Fetch. A broker forgets the old id before it has the new log, so it is asked after the fetch.
+/// Replaces the records that a fetch by name has got from another topic of that name by an error. Kafka 2.8 and 3.0
+/// have topic ids, but not in Fetch. A broker forgets the old id before it has the new log, so it is asked after the
+/// fetch.
 async fn reject_recreated(
     connection: &Connection,
     from: &[(SourcePartition, Offset)],
@@ -234,8 +235,8 @@ impl Source {
         partitions.iter().map(result).collect()
     }
 
-    /// Returns where the leader's current epoch ends. Kafka stores no epochs for a log with `message.format.version` below
-    /// 0.11, nor afterwards until the next append. For such a log, ListOffsets tells the end.
+    /// Returns where the leader's current epoch ends. Kafka stores no epochs for a log with `message.format.version`
+    /// below 0.11, nor afterwards until the next append. For such a log, ListOffsets tells the end.
     async fn log_ends(
         &self,
         leader: i32,
@@ -313,7 +314,8 @@ impl Source {
         Ok(offsets.collect())
     }
 
-    /// Fetches from one partition, on the connection that other calls share. Waits while the source throttles the mirror.
+    /// Fetches from one partition, on the connection that other calls share. Waits while the source throttles the
+    /// mirror.
     pub async fn fetch_one(
         &self,
         partition: &SourcePartition,

@@ -172,8 +172,8 @@ impl Source {
         Ok(all)
     }
 
-    /// Fails if the source is a Highwater that mirrors one of these topics itself. No ACL fences a mirror, and two clusters
-    /// that follow each other take no writes.
+    /// Fails if the source is a Highwater that mirrors one of these topics itself. No ACL fences a mirror, and two
+    /// clusters that follow each other take no writes.
     pub async fn check_has_originals(&self, names: &[&str]) -> Result<(), SourceError> {
         let mut copies = Vec::new();
         for some in names.chunks(RESOURCES_PER_REQUEST) {

@@ -1,8 +1,8 @@
 //! Compares two reads of the same offsets. Nothing here does I/O.
 //!
 //! Batches are compared byte for byte, except for the leader epoch. Where compaction or a cut has changed a batch, its
-//! records are compared. Each cluster compacts by itself, so a record may be on one side only. That is no difference if a
-//! later record has the same key.
+//! records are compared. Each cluster compacts by itself, so a record may be on one side only. That is no difference if
+//! a later record has the same key.
 //!
 //! Example: both had `k=1` at offset 3 and `k=2` at offset 8, and the source has removed offset 3. The key `k` is
 //! *unmatched* from offset 3 on, and offset 8 settles it.

@@ -15,8 +15,8 @@ pub struct ReplicaFetchRequest {
     /// Partitions that the follower does not fetch from this leader any more.
     #[prost(message, repeated, tag = "5")]
     pub forgotten: ::prost::alloc::vec::Vec<ForgottenPartition>,
-    /// Tells the streams of one follower apart, in the first request. A new stream ends the one with the same number. Leaders
-    /// below feature level 4 ignore the number, so followers open only stream 0 to them.
+    /// Tells the streams of one follower apart, in the first request. A new stream ends the one with the same number.
+    /// Leaders below feature level 4 ignore the number, so followers open only stream 0 to them.
     #[prost(uint32, tag = "6")]
     pub stream: u32,
 }
@@ -738,8 +738,8 @@ pub struct LogEnd {
     pub log_end_offset: i64,
     #[prost(int64, tag = "4")]
     pub log_start_offset: i64,
-    /// The partition's leader epoch in the metadata that the broker had applied when it read the end. The controller ignores
-    /// the report in any other epoch.
+    /// The partition's leader epoch in the metadata that the broker had applied when it read the end. The controller
+    /// ignores the report in any other epoch.
     #[prost(int32, tag = "5")]
     pub read_in: i32,
     #[prost(int64, tag = "6")]

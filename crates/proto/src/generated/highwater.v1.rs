@@ -533,7 +533,8 @@ pub struct FetchResponse {
     /// The `request_id` of the request.
     #[prost(uint64, tag = "1")]
     pub request_id: u64,
-    /// Only partitions that have records, an error or a preferred replica, or whose records have yet to come from the bucket.
+    /// Only partitions that have records, an error or a preferred replica, or whose records have yet to come from the
+    /// bucket.
     #[prost(message, repeated, tag = "2")]
     pub partitions: ::prost::alloc::vec::Vec<FetchPartitionResult>,
     /// Set if the request as a whole failed.
@@ -1358,8 +1359,8 @@ pub struct MetadataUpdate {
     /// higher number here is newer, and one with a lower number is older, whatever its version.
     #[prost(uint32, tag = "8")]
     pub restorations: u32,
-    /// The random ids of the newest terms of active controllers; only in snapshots. Two snapshots without a common one are of
-    /// different clusters, even if `cluster_id` is the same, and their versions are not comparable.
+    /// The random ids of the newest terms of active controllers; only in snapshots. Two snapshots without a common one are
+    /// of different clusters, even if `cluster_id` is the same, and their versions are not comparable.
     #[prost(fixed64, repeated, tag = "9")]
     pub term_ids: ::prost::alloc::vec::Vec<u64>,
     /// True if the client should create a missing topic on its first use, with Admin.CreateTopic. Only in snapshots.
@@ -9222,8 +9223,8 @@ pub struct ExplainResponse {
     pub summary: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
-    /// Facts about the subject, also if nothing is wrong. Each is one sentence. A topic has facts about its leaders and its
-    /// traffic, a group about its lag and its members, and a broker about its disks.
+    /// Facts about the subject, also if nothing is wrong. Each is one sentence. A topic has facts about its leaders and
+    /// its traffic, a group about its lag and its members, and a broker about its disks.
     #[prost(string, repeated, tag = "3")]
     pub facts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -9398,7 +9399,8 @@ pub struct GroupActivity {
     #[prost(uint64, optional, tag = "8")]
     pub lag_ms: ::core::option::Option<u64>,
 }
-/// All connections with the same client id, principal and address, to all brokers. Rates are those of the last 30 seconds.
+/// All connections with the same client id, principal and address, to all brokers. Rates are those of the last 30
+/// seconds.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClientActivity {
     /// Empty: the client states none.
@@ -10438,8 +10440,8 @@ pub struct SubscribeCommitResult {
     /// The `commit_id` of the request.
     #[prost(uint64, tag = "1")]
     pub commit_id: u64,
-    /// Absent: everything that the request covers is committed. UNKNOWN_MEMBER_ID: some of its records are delivered again,
-    /// because their partition has moved. After a retriable error, the broker keeps retrying.
+    /// Absent: everything that the request covers is committed. UNKNOWN_MEMBER_ID: some of its records are delivered
+    /// again, because their partition has moved. After a retriable error, the broker keeps retrying.
     #[prost(message, optional, tag = "2")]
     pub error: ::core::option::Option<Error>,
 }
@@ -11683,7 +11685,8 @@ pub mod backups_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Any broker responds. The caller needs permission to alter the cluster, because the bucket has the data of all topics.
-    /// Each call can be repeated. To restore a cluster, call RestoreTopic for each topic, RestoreGroups, and RestoreAccess last.
+    /// Each call can be repeated. To restore a cluster, call RestoreTopic for each topic, RestoreGroups, and RestoreAccess
+    /// last.
     #[derive(Debug, Clone)]
     pub struct BackupsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -11889,8 +11892,8 @@ pub mod backups_client {
                 .insert(GrpcMethod::new("highwater.v1.Backups", "TakeOver"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Uploads committed records without waiting for the intervals. Repeat the call with the pending uploads of its response,
-        /// until there are none. The first call and the last one also write a catalog.
+        /// Uploads committed records without waiting for the intervals. Repeat the call with the pending uploads of its
+        /// response, until there are none. The first call and the last one also write a catalog.
         pub async fn flush_uploads(
             &mut self,
             request: impl tonic::IntoRequest<super::FlushUploadsRequest>,
@@ -11995,8 +11998,8 @@ pub mod backups_server {
             tonic::Response<super::TakeOverResponse>,
             tonic::Status,
         >;
-        /// Uploads committed records without waiting for the intervals. Repeat the call with the pending uploads of its response,
-        /// until there are none. The first call and the last one also write a catalog.
+        /// Uploads committed records without waiting for the intervals. Repeat the call with the pending uploads of its
+        /// response, until there are none. The first call and the last one also write a catalog.
         async fn flush_uploads(
             &self,
             request: tonic::Request<super::FlushUploadsRequest>,
@@ -12014,7 +12017,8 @@ pub mod backups_server {
         >;
     }
     /// Any broker responds. The caller needs permission to alter the cluster, because the bucket has the data of all topics.
-    /// Each call can be repeated. To restore a cluster, call RestoreTopic for each topic, RestoreGroups, and RestoreAccess last.
+    /// Each call can be repeated. To restore a cluster, call RestoreTopic for each topic, RestoreGroups, and RestoreAccess
+    /// last.
     #[derive(Debug)]
     pub struct BackupsServer<T> {
         inner: Arc<T>,
@@ -13084,8 +13088,8 @@ pub struct MirrorPartitionStatus {
     /// The source's high watermark, when the leader last heard of it.
     #[prost(int64, optional, tag = "4")]
     pub source_end: ::core::option::Option<i64>,
-    /// The time since the partition last had all of the source's records, or at least since its leader began to copy. Absent:
-    /// not known, or the partition is not being copied.
+    /// The time since the partition last had all of the source's records, or at least since its leader began to copy.
+    /// Absent: not known, or the partition is not being copied.
     #[prost(uint64, optional, tag = "5")]
     pub behind_ms: ::core::option::Option<u64>,
 }
@@ -13374,8 +13378,8 @@ pub mod mirrors_client {
     /// No call has the address or the credentials of a source. They are in the file NAME.toml in the brokers' directory
     /// mirror.sources_dir.
     ///
-    /// CutOverMirror, FailOverMirror and DeleteMirror fail with INVALID_ARGUMENT if they would make a MirrorLoss final, unless
-    /// the request sets accept_loss.
+    /// CutOverMirror, FailOverMirror and DeleteMirror fail with INVALID_ARGUMENT if they would make a MirrorLoss final,
+    /// unless the request sets accept_loss.
     #[derive(Debug, Clone)]
     pub struct MirrorsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -13456,8 +13460,9 @@ pub mod mirrors_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Checks the source from each broker, which can take a minute, and creates a mirror with the topics that match now. Topics
-        /// that match later are added. Changes nothing if a broker can't use the source, or if a topic can't be created here.
+        /// Checks the source from each broker, which can take a minute, and creates a mirror with the topics that match now.
+        /// Topics that match later are added. Changes nothing if a broker can't use the source, or if a topic can't be created
+        /// here.
         pub async fn create_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateMirrorRequest>,
@@ -13751,8 +13756,9 @@ pub mod mirrors_server {
     /// Generated trait containing gRPC methods that should be implemented for use with MirrorsServer.
     #[async_trait]
     pub trait Mirrors: std::marker::Send + std::marker::Sync + 'static {
-        /// Checks the source from each broker, which can take a minute, and creates a mirror with the topics that match now. Topics
-        /// that match later are added. Changes nothing if a broker can't use the source, or if a topic can't be created here.
+        /// Checks the source from each broker, which can take a minute, and creates a mirror with the topics that match now.
+        /// Topics that match later are added. Changes nothing if a broker can't use the source, or if a topic can't be created
+        /// here.
         async fn create_mirror(
             &self,
             request: tonic::Request<super::CreateMirrorRequest>,
@@ -13848,8 +13854,8 @@ pub mod mirrors_server {
     /// No call has the address or the credentials of a source. They are in the file NAME.toml in the brokers' directory
     /// mirror.sources_dir.
     ///
-    /// CutOverMirror, FailOverMirror and DeleteMirror fail with INVALID_ARGUMENT if they would make a MirrorLoss final, unless
-    /// the request sets accept_loss.
+    /// CutOverMirror, FailOverMirror and DeleteMirror fail with INVALID_ARGUMENT if they would make a MirrorLoss final,
+    /// unless the request sets accept_loss.
     #[derive(Debug)]
     pub struct MirrorsServer<T> {
         inner: Arc<T>,

@@ -1,8 +1,8 @@
 //! Stores how far the dead letters of a queue are redriven, and lets one redrive run at a time.
 //!
-//! The progress is the committed offsets of the consumer group `QUEUE.redrive`. Every redrive joins that group as the same
-//! static member (KIP-345). The coordinator admits only one at a time, and the others retry until it has left or its
-//! session has expired. As different members they would each get some partitions of the dead-letter topic.
+//! The progress is the committed offsets of the consumer group `QUEUE.redrive`. Every redrive joins that group as the
+//! same static member (KIP-345). The coordinator admits only one at a time, and the others retry until it has left or
+//! its session has expired. As different members they would each get some partitions of the dead-letter topic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The matching records of the windows that are being read, within a limit on their memory.
 //!
 //! The size of records is not known before they are read, and even the first windows of many partitions can have
-//! gigabytes. Beyond the limit, the records that come last in the scan's order are dropped, and their windows shrink. So
-//! a later scan reads them again.
+//! gigabytes. Beyond the limit, the records that come last in the scan's order are dropped, and their windows shrink.
+//! So a later scan reads them again.
 
 use std::collections::{BTreeMap, VecDeque};
 

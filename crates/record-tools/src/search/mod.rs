@@ -1,7 +1,7 @@
 //! The search in records: a key, and words that a record must have. It sees keys and values as they are decoded.
 //!
-//! Example: `error order.total>12 "not found"` finds records with `error` and `not found` anywhere, and with a number above
-//! 12 in the field `total` of an object `order`.
+//! Example: `error order.total>12 "not found"` finds records with `error` and `not found` anywhere, and with a number
+//! above 12 in the field `total` of an object `order`.
 
 mod searched_record;
 mod term;
@@ -48,7 +48,8 @@ impl RecordFilter {
         self.key.is_none() && self.terms.is_empty()
     }
 
-    /// Returns whether the key is the wanted one: as it is, as it is decoded, or as the decoded string without its quotes.
+    /// Returns whether the key is the wanted one: as it is, as it is decoded, or as the decoded string without its
+    /// quotes.
     fn has_key(&self, record: &DecodedRecord<'_>) -> bool {
         let Some(wanted) = &self.key else { return true };
         let is_string = |json| serde_json::from_str::<String>(json).is_ok_and(|text| text == *wanted);
@@ -113,8 +114,8 @@ impl RecordSearch {
         self.filter.chooses_all() || self.find(record).await.is_some()
     }
 
-    /// Decodes a record that a [`scan`](crate::scan()) with this search has returned. A scan keeps only the bytes, because
-    /// decoded records can be much larger.
+    /// Decodes a record that a [`scan`](crate::scan()) with this search has returned. A scan keeps only the bytes,
+    /// because decoded records can be much larger.
     pub async fn decode_found<'a>(&mut self, record: &'a ConsumerRecord) -> DecodedRecord<'a> {
         let mut decoded = self.decoder.decode(record).await;
         // With a filter, the scan has counted this record.

@@ -57,8 +57,8 @@ impl<'a> SearchedRecord<'a> {
         found.unwrap_or_else(|| format!("the text {:?}", term.text))
     }
 
-    /// Describes the first field that `is_wanted` selects. The key and the headers count as fields: the key has the path
-    /// `key`, and its own fields are below that.
+    /// Describes the first field that `is_wanted` selects. The key and the headers count as fields: the key has the
+    /// path `key`, and its own fields are below that.
     fn find_field(&self, in_value: bool, is_wanted: &mut impl FnMut(&str, &Value) -> bool) -> Option<String> {
         let text = |bytes: &[u8]| Value::from(String::from_utf8_lossy(bytes));
         let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();

@@ -20,7 +20,8 @@ const OPERATOR_CHARS: [char; 5] = ['=', '!', '<', '>', '~'];
 /// A word of a search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Term {
-    /// A record matches if its key, its value or a header contains this text. The case of ASCII letters does not matter.
+    /// A record matches if its key, its value or a header contains this text. The case of ASCII letters does not
+    /// matter.
     pub text: String,
     pub lower_text: String,
     /// A record also matches if this holds for a field or a header.

@@ -189,7 +189,8 @@ impl LockedState {
         wakeups.respond_to_produce(to_append, Err(error));
     }
 
-    /// Remembers the first batch of a rejected request if its producer will send it again, and forgets one that is out of order.
+    /// Remembers the first batch of a rejected request if its producer will send it again, and forgets one that is out
+    /// of order.
     fn note_rejection(&mut self, partition: &Partition, first: Option<BatchHeader>, error: &PartitionError) {
         let Some(first) = first else { return };
         if error.code().is_retriable() {

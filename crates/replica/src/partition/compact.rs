@@ -45,7 +45,8 @@ impl Partition {
         Some((state.log.get_mut().ok()?.begin_compaction(limits)?, limits))
     }
 
-    /// Returns `None` if a running pass is in the way of the log's deletion or repair, or of anybody who waits for its files.
+    /// Returns `None` if a running pass is in the way of the log's deletion or repair, or of anybody who waits for its
+    /// files.
     pub(crate) fn log_start_for_compaction(&self) -> Option<Offset> {
         let state = self.lock();
         let log = state.log.open().filter(|log| !log.is_failed() && log.corruption().is_none())?;

@@ -57,7 +57,8 @@ impl Partition {
         self.lock().role.take_copied_at()
     }
 
-    /// Returns the leader epochs of the local log, of which `epoch` is the last. Fails if this broker does not lead in it.
+    /// Returns the leader epochs of the local log, of which `epoch` is the last. Fails if this broker does not lead in
+    /// it.
     pub fn epochs_as_leader(&self, epoch: LeaderEpoch) -> Result<EpochHistory, PartitionError> {
         let mut state = self.lock();
         let (_, log) = state.as_leader(self.context.me, epoch)?;

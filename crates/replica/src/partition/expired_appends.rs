@@ -13,7 +13,8 @@ const REPORTED_FOR_MS: i64 = 10 * 60 * 1000;
 pub(super) struct ExpiredAppends(Option<(TimestampMs, TimestampMs)>);
 
 impl ExpiredAppends {
-    /// Notes that a batch with this highest timestamp was appended. A batch without one (-1) expires by the time of its append.
+    /// Notes that a batch with this highest timestamp was appended. A batch without one (-1) expires by the time of its
+    /// append.
     pub(super) fn note(&mut self, config: &TopicConfig, timestamp: TimestampMs, now: TimestampMs) {
         let counts = config.cleanup_policy.deletes() && config.timestamp_type == TimestampType::CreateTime;
         let age_ms = u64::try_from(now.get().saturating_sub(timestamp.get())).unwrap_or(0);

@@ -116,7 +116,8 @@ struct Readable {
     leader_epoch: LeaderEpoch,
     high_watermark: Offset,
     preferred: Option<BrokerId>,
-    /// An in-sync follower is near the reader. Whether it is preferred depends on its progress, for which no watch fires.
+    /// An in-sync follower is near the reader. Whether it is preferred depends on its progress, for which no watch
+    /// fires.
     may_redirect: bool,
     /// The reader's leader epochs are compared with this log below this offset only. Beyond it, a follower's log may
     /// still be truncated.

@@ -1,9 +1,10 @@
-//! Tells consumers' fetch requests which of their partitions have changed. Requests wait for that, and later requests rely
-//! on it to skip the other partitions.
+//! Tells consumers' fetch requests which of their partitions have changed. Requests wait for that, and later requests
+//! rely on it to skip the other partitions.
 //!
 //! **Invariants**
-//! - A registered watch fires before the lock is released under which the [`ConsumerView`] has changed, whichever code has
-//!   changed it. So nobody learns of a change, such as a producer by its acknowledgement, while a fetch can still miss it.
+//! - A registered watch fires before the lock is released under which the [`ConsumerView`] has changed, whichever code
+//!   has changed it. So nobody learns of a change, such as a producer by its acknowledgement, while a fetch can still
+//!   miss it.
 //! - A partition fires each registration once, and the next read registers the watch again.
 //! - Dropped watches are removed when others register, so that an idle partition does not collect them.
 

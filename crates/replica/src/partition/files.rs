@@ -1,5 +1,5 @@
-//! The lock on a log's files. Also notices log files that somebody removed while the broker runs, and hands out the log so
-//! that they are restored ([`highwater_storage::Log::restore_files`]).
+//! The lock on a log's files. Also notices log files that somebody removed while the broker runs, and hands out the log
+//! so that they are restored ([`highwater_storage::Log::restore_files`]).
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -16,8 +16,8 @@ pub const MISSING_FILE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Held by work that changes a log's files outside the partition's lock.
 ///
-/// **Invariant**: nobody has to wait for a throttle to get this lock. Compaction is the only work that is throttled while
-/// it holds the lock, and a pass ends as soon as the lock [is awaited](Self::is_awaited).
+/// **Invariant**: nobody has to wait for a throttle to get this lock. Compaction is the only work that is throttled
+/// while it holds the lock, and a pass ends as soon as the lock [is awaited](Self::is_awaited).
 #[derive(Default)]
 pub(super) struct FilesLock {
     mutex: Mutex<()>,

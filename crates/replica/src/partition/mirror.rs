@@ -99,8 +99,8 @@ impl MirrorHandle {
         Ok(MirrorPosition { log_start, last_stable: last_stable(log, log_end), high_watermark, log_end, is_backlogged })
     }
 
-    /// Appends batches of the source as they are. They must have the leader epoch `epoch`, and continue the log without a
-    /// gap. After an error, the log may have the first of them.
+    /// Appends batches of the source as they are. They must have the leader epoch `epoch`, and continue the log without
+    /// a gap. After an error, the log may have the first of them.
     pub fn append_mirrored(&self, epoch: LeaderEpoch, batches: &[Batch]) -> Result<(), PartitionError> {
         let records = LeaderRecords::Mirrored(batches);
         let appended =
@@ -111,8 +111,8 @@ impl MirrorHandle {
         Ok(())
     }
 
-    /// Returns the offset from which clients have written to a promoted partition that this broker leads. If the local log
-    /// has no mirrored records any more, returns its start.
+    /// Returns the offset from which clients have written to a promoted partition that this broker leads. If the local
+    /// log has no mirrored records any more, returns its start.
     pub fn cut_offset(&self) -> Option<Offset> {
         self.0.lock().cut_offset()
     }
@@ -182,13 +182,15 @@ impl LockedState {
     /// because a consumer may be ahead of the mirror.
     /// `None`: the epoch is one of this cluster.
     ///
-    /// Example: a fail-over promotes the partition at offset 100, and clients write other records from there on. A consumer
-    /// that has read up to 90 at the source goes on. One that has read up to 105 learns of the truncation (KIP-320).
+    /// Example: a fail-over promotes the partition at offset 100, and clients write other records from there on. A
+    /// consumer that has read up to 90 at the source goes on. One that has read up to 105 learns of the truncation
+    /// (KIP-320).
     pub(super) fn end_of_source_epoch(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
         self.is_source_epoch(epoch).then(|| EpochEnd { epoch, end: self.cut_offset().unwrap_or(Offset::MAX) })
     }
 
-    /// Validates the position of a reader that comes from the source. Returns its read without the source's leader epoch.
+    /// Validates the position of a reader that comes from the source. Returns its read without the source's leader
+    /// epoch.
     pub(super) fn without_source_epoch(&self, from: &FetchFrom) -> Result<FetchFrom, PartitionError> {
         let epoch = from.last_fetched_epoch;
         if !self.is_source_epoch(epoch) {

@@ -2,8 +2,8 @@
 //! that wait for it.
 //!
 //! All state is behind one mutex, and no call blocks for longer than a write to the page cache. Fsyncs and reads from
-//! files are returned as jobs, which the caller runs without the lock. The crate `highwater-replication-core` decides; its
-//! decisions are carried out before the lock is released. Tasks are woken after the lock is released
+//! files are returned as jobs, which the caller runs without the lock. The crate `highwater-replication-core` decides;
+//! its decisions are carried out before the lock is released. Tasks are woken after the lock is released
 //! (`DeferredWakeups`).
 //!
 //! **Invariants**

@@ -50,7 +50,8 @@ enum OffsetLookUp {
     Found(FoundOffset),
     Search {
         search: Search,
-        /// The tier at the same moment, with its greatest timestamp, if it has records that the log lacks (KAFKA-17552).
+        /// The tier at the same moment, with its greatest timestamp, if it has records that the log lacks
+        /// (KAFKA-17552).
         tier: Option<(Tier, TimestampMs)>,
         leader_epoch: LeaderEpoch,
         /// False while a new leader does not know how far its predecessor had committed (T6).
@@ -131,7 +132,8 @@ impl Partition {
         }
     }
 
-    /// Returns the leader epoch of the record before `found`, if the local log has it and is still led in the same epoch.
+    /// Returns the leader epoch of the record before `found`, if the local log has it and is still led in the same
+    /// epoch.
     pub fn preceding_leader_epoch(&self, found: &FoundOffset) -> Option<LeaderEpoch> {
         let mut state = self.lock();
         let (_, log) = state.as_leader(self.context.me, found.leader_epoch).ok()?;

@@ -18,14 +18,17 @@
 //! error clients begin a new producer epoch, and send all batches that are not acknowledged with new numbers.
 //!
 //! Example 3: batch 5 is appended, and times out because a follower has died. Batch 6 is rejected for too few in-sync
-//! replicas. If batch 7 were out of order, the producer would send batch 5 again as batch 0, and it would be stored twice.
+//! replicas. If batch 7 were out of order, the producer would send batch 5 again as batch 0, and it would be stored
+//! twice.
 //!
-//! **Rule**: the former leader may have rejected the earlier batch. So a new leader rejects a gap with a retriable error at
-//! first, and as out of order only when the producer has retried from the same batch for [`GAP_CONFIRMED_AFTER`].
+//! **Rule**: the former leader may have rejected the earlier batch. So a new leader rejects a gap with a retriable
+//! error at first, and as out of order only when the producer has retried from the same batch for
+//! [`GAP_CONFIRMED_AFTER`].
 //!
-//! Example 4: broker 1 has replicated batch 5 and rejects batch 6, because broker 2 leads now. Both get NOT_LEADER_OR_FOLLOWER.
-//! librdkafka's thread for broker 2 can send batch 7 before the one for broker 1 has queued batch 6 again
-//! (`rd_kafka_msgbatch_handle_Produce_result`). If batch 7 were out of order, batch 5 would be stored twice.
+//! Example 4: broker 1 has replicated batch 5 and rejects batch 6, because broker 2 leads now. Both get
+//! NOT_LEADER_OR_FOLLOWER. librdkafka's thread for broker 2 can send batch 7 before the one for broker 1 has queued
+//! batch 6 again (`rd_kafka_msgbatch_handle_Produce_result`). If batch 7 were out of order, batch 5 would be stored
+//! twice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,8 +40,8 @@ use highwater_types::{ProducerEpoch, ProducerId, Sequence};
 const PRODUCERS_MAX: usize = 1024;
 /// Time after which a rejected batch that has not come again counts as abandoned, so that a later one can replace it.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
-/// Time for which a new leader waits for a missing batch. A descheduled thread of the client can hold that batch for longer
-/// than the pause between two retries of the next one.
+/// Time for which a new leader waits for a missing batch. A descheduled thread of the client can hold that batch for
+/// longer than the pause between two retries of the next one.
 const GAP_CONFIRMED_AFTER: Duration = Duration::from_secs(2);
 
 /// For each producer, the oldest batch that a partition has rejected with a retriable error.
@@ -122,7 +125,8 @@ impl RejectedBatches {
         self.oldest.remove(&producer);
     }
 
-    /// Notes that the batch was rejected as out of order. Its producer does not send it again, so no later batch waits for it.
+    /// Notes that the batch was rejected as out of order. Its producer does not send it again, so no later batch waits
+    /// for it.
     pub(super) fn on_out_of_order(&mut self, header: &BatchHeader) {
         if self.oldest.get(&header.producer_id).is_some_and(|oldest| oldest.is(header)) {
             self.oldest.remove(&header.producer_id);

@@ -39,7 +39,8 @@ impl RepairHandle {
         self.partition.corruption_in_tier()
     }
 
-    /// Returns the first corrupt range that ends after `after`. `None` if there is none, or if the partition has no leader.
+    /// Returns the first corrupt range that ends after `after`. `None` if there is none, or if the partition has no
+    /// leader.
     pub(crate) fn next_corruption_to_repair(&self, after: Offset) -> Option<RepairPlan> {
         let state = self.partition.lock();
         let range = *state.log.open()?.corrupt_ranges().iter().find(|range| range.end > after)?;

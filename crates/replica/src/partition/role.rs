@@ -264,7 +264,8 @@ impl LockedState {
         let _ = partition.context.following.send(change);
     }
 
-    /// A mirror's first copy would fill the cache with old records, which its followers read as fast from the page cache.
+    /// A mirror's first copy would fill the cache with old records, which its followers read as fast from the page
+    /// cache.
     fn set_leader_cache_bytes(&mut self, partition: &Partition) {
         self.set_cache_bytes(if self.is_in_first_copy() { 0 } else { partition.context.cache_bytes });
     }

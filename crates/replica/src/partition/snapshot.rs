@@ -1,8 +1,8 @@
 //! Snapshots of a partition with `backup.enable=true`: reads the log for one, and fills a restored log from one. The
 //! caller talks to the bucket.
 //!
-//! **Invariant**: the log of each replica of a restored partition is a prefix of the snapshot, until it has all of it. No
-//! replica leads before that. So after a crash or an election, the load continues at the end of the leader's log.
+//! **Invariant**: the log of each replica of a restored partition is a prefix of the snapshot, until it has all of it.
+//! No replica leads before that. So after a crash or an election, the load continues at the end of the leader's log.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -67,8 +67,8 @@ impl Drop for CompactionPause<'_> {
 }
 
 impl SnapshotReader<'_> {
-    /// Returns about 1 MiB of batches, with the base offset of the first one. `None` at the end. Fails if this broker has
-    /// stopped leading, or if retention has deleted the records.
+    /// Returns about 1 MiB of batches, with the base offset of the first one. `None` at the end. Fails if this broker
+    /// has stopped leading, or if retention has deleted the records.
     pub async fn next_block(&mut self) -> Result<Option<(Offset, Bytes)>, PartitionError> {
         let partition = self.pause.0;
         let from = self.next;
@@ -100,8 +100,8 @@ impl SnapshotReader<'_> {
     }
 }
 
-/// Replaces markers and aborted batches by fillers, and removes the producers from all other batches. A transaction whose
-/// marker lies beyond the snapshot's end would otherwise stay open forever in the restored log.
+/// Replaces markers and aborted batches by fillers, and removes the producers from all other batches. A transaction
+/// whose marker lies beyond the snapshot's end would otherwise stay open forever in the restored log.
 fn without_transactions(batches: &[Batch], aborted: &[AbortedTransaction]) -> Bytes {
     let mut out = BytesMut::with_capacity(batches.iter().map(|batch| batch.bytes().len()).sum());
     for batch in batches {
@@ -146,8 +146,8 @@ impl LockedState {
 }
 
 impl Partition {
-    /// Returns the leader epoch, and the offsets that a snapshot would have now. `None` unless the topic is backed up, and
-    /// this broker leads the partition.
+    /// Returns the leader epoch, and the offsets that a snapshot would have now. `None` unless the topic is backed up,
+    /// and this broker leads the partition.
     pub fn snapshot_offsets(&self) -> Option<(LeaderEpoch, Range<Offset>)> {
         self.lock().snapshot_offsets()
     }
@@ -167,8 +167,8 @@ impl Partition {
         self.lock().next_snapshot_offset()
     }
 
-    /// Appends the next batches of a snapshot that starts at `start`, and leads once the log has all of it. Does nothing if
-    /// this broker is not to lead any more.
+    /// Appends the next batches of a snapshot that starts at `start`, and leads once the log has all of it. Does
+    /// nothing if this broker is not to lead any more.
     pub fn append_snapshot(self: &Arc<Self>, start: Offset, batches: &[Batch]) -> Result<(), PartitionError> {
         self.with_state(|state, wakeups| {
             let Some(end) = state.next_snapshot_offset() else { return Ok(()) };

@@ -3,8 +3,8 @@
 //! A partition that changes puts itself into the set of each subscriber, and wakes the subscriber once. The subscriber
 //! then reads the partition's current state.
 //!
-//! **Invariants**: a change after [`ChangedPartitions::take_changes`] is reported by the next call, so none is missed. A
-//! set has each partition at most once, so it never has more entries than the subscriber has partitions.
+//! **Invariants**: a change after [`ChangedPartitions::take_changes`] is reported by the next call, so none is missed.
+//! A set has each partition at most once, so it never has more entries than the subscriber has partitions.
 
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -53,9 +53,9 @@ impl Flushable for Partition {
         });
     }
 
-    /// Returns whether a producer may wait for this replica. None waits for a replica outside the ISR, unless `acks=all`
-    /// writes are rejected without it. Once it has all committed records, it is about to join the ISR, and the high
-    /// watermark waits for it already (T12).
+    /// Returns whether a producer may wait for this replica. None waits for a replica outside the ISR, unless
+    /// `acks=all` writes are rejected without it. Once it has all committed records, it is about to join the ISR, and
+    /// the high watermark waits for it already (T12).
     fn is_awaited(&self) -> bool {
         let state = self.lock();
         let (Some(follower), Some(log)) = (state.role.follower(), state.log.open()) else { return true };
@@ -105,8 +105,8 @@ impl Partition {
         });
     }
 
-    /// Creates the files of a log that has a placeholder, and has them fsynced. Returns a receiver that resolves at the end
-    /// of a sync, or `None` if there is nothing to wait for. Blocks, so run it with [`highwater_storage::run_on`].
+    /// Creates the files of a log that has a placeholder, and has them fsynced. Returns a receiver that resolves at the
+    /// end of a sync, or `None` if there is nothing to wait for. Blocks, so run it with [`highwater_storage::run_on`].
     pub(crate) fn flush_new_log(&self) -> Result<Option<oneshot::Receiver<()>>, LogError> {
         self.with_state(|state, wakeups| {
             let Some(log) = state.log.open_mut().filter(|log| log.has_placeholder() && !log.is_failed()) else {

@@ -22,7 +22,8 @@ use super::local_replica::{LocalReplica, Work};
 use super::{DirWithFlusher, Partitions, Turn};
 use crate::partition::{Assignment, Partition};
 
-/// The number of logs that are opened before a newer image gets its turn. So a stream of images can't stop the creation.
+/// The number of logs that are opened before a newer image gets its turn. So a stream of images can't stop the
+/// creation.
 const LOGS_PER_TURN: usize = 128;
 
 /// A partition whose log is to be opened or created.

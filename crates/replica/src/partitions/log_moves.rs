@@ -234,7 +234,9 @@ impl Partitions {
         }
         self.put_log_back(partition, log);
         if has_moved {
-            tracing::info!(partition = %tp, from = %from.path().display(), to = %path, "moved a log to another data directory");
+            tracing::info!(
+                partition = %tp, from = %from.path().display(), to = %path, "moved a log to another data directory"
+            );
             if let Err(error) = from.remove_deleted(tp).await {
                 tracing::warn!(partition = %tp, %error, "the next start of the broker removes the old files of a log");
             }

@@ -4,8 +4,9 @@
 //! **Invariants**
 //! - A log is removed only while another broker leads its partition. Until then it may be the last one.
 //! - An outdated log never fetches. A new log takes its place, and only after the old directory is gone.
-//! - The metadata may name a leader that has just died with its disk. So an outdated log is only renamed at first, and is
-//!   deleted once the leader has confirmed that it has the records. If the broker stops before that, it stays renamed.
+//! - The metadata may name a leader that has just died with its disk. So an outdated log is only renamed at first, and
+//!   is deleted once the leader has confirmed that it has the records. If the broker stops before that, it stays
+//!   renamed.
 //!
 //! A log is removed by a durable rename. If the broker is killed before that, it finds the whole log at its next start,
 //! compares it with the metadata again, and removes it then.

@@ -74,7 +74,8 @@ impl ColdReads {
         let read = async move {
             let throttle =
                 is_added_by_move(&context, partition.tp(), fetch.follower).then_some(&context.throttles.replica_moves);
-            // A throttle lets a read begin at once, and makes the next one wait. So no read has more than half a second.
+            // A throttle lets a read begin at once, and makes the next one wait. So no read has more than half a
+            // second.
             let rates = throttle.into_iter().chain([&context.throttles.copying]).map(|it| it.bytes_per_second() / 2);
             let max_bytes = rates.fold(max_bytes, |bytes, rate| bytes.min((rate as usize).max(FETCH_BYTES_MIN)));
             if let Some(throttle) = throttle {

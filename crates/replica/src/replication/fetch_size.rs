@@ -1,10 +1,12 @@
 //! Decides how many bytes of one partition a follower gets in one response. No I/O: time is an argument.
 //!
-//! A partition has one fetch in flight, so a distant follower needs large responses to keep up. But the other partitions
-//! of the stream wait behind them. So the size grows only while distance, and not size, decides how long a fetch takes.
+//! A partition has one fetch in flight, so a distant follower needs large responses to keep up. But the other
+//! partitions of the stream wait behind them. So the size grows only while distance, and not size, decides how long a
+//! fetch takes.
 //!
 //! **Example**: the follower asks again 150 ms after 256 KiB were sent. 8 MiB take 220 ms, which is less than twice as
-//! long, so the size reaches its maximum. On a link of 10 Mbit/s, 1 MiB takes 990 ms against 360 ms, and it stays there.
+//! long, so the size reaches its maximum. On a link of 10 Mbit/s, 1 MiB takes 990 ms against 360 ms, and it stays
+//! there.
 
 use std::time::Duration;
 

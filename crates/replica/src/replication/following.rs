@@ -118,7 +118,8 @@ impl FollowedPartitions {
         self.retries.insert((at, tp));
     }
 
-    /// Requests the partition's next records with the next request, which is usually the acknowledgement of its last ones.
+    /// Requests the partition's next records with the next request, which is usually the acknowledgement of its last
+    /// ones.
     ///
     /// A few records are fsynced in about the time of a round trip, and the next ones could not be fsynced before that.
     /// So this halves the requests of a follower, and delays no commit.

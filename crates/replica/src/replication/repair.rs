@@ -1,4 +1,5 @@
-//! Repairs corrupt records on this broker's disks (T43). It fetches them from another replica, one range after the other.
+//! Repairs corrupt records on this broker's disks (T43). It fetches them from another replica, one range after the
+//! other.
 //!
 //! The corrupt records were synced once. They are fetched again, and written to their old place. If this broker leads a
 //! partition that is corrupt here, the controllers have been told, and choose another leader. If they can't, all
@@ -73,7 +74,9 @@ async fn repair_unusable(context: &FollowerContext, mut published: watch::Receiv
             {
                 salvage_at.insert(tp, Instant::now() + began.elapsed() * RETRY_PAUSE_FACTOR);
                 if let Some(suppressed) = salvage_warnings.admit() {
-                    tracing::warn!(partition = %tp, %error, suppressed, "an unreadable segment is not repaired yet; retrying");
+                    tracing::warn!(
+                        partition = %tp, %error, suppressed, "an unreadable segment is not repaired yet; retrying"
+                    );
                 }
             }
             let unrepaired = repair_from_peers(context, &partition).await;
@@ -242,8 +245,8 @@ async fn repair_from_peers(context: &FollowerContext, partition: &RepairHandle) 
     first
 }
 
-/// Repairs a corrupt range, or the first part of it, from the first peer that can. Skips the peers that have `failed` to
-/// respond, and adds to them, so that a dead one costs one timeout and not one for each range.
+/// Repairs a corrupt range, or the first part of it, from the first peer that can. Skips the peers that have `failed`
+/// to respond, and adds to them, so that a dead one costs one timeout and not one for each range.
 async fn repair_range(
     context: &FollowerContext,
     partition: &RepairHandle,

@@ -97,8 +97,8 @@ pub(super) struct SessionGuard {
 }
 
 impl FollowerSessions {
-    /// Begins a session of `follower`, and ends the older one of the same stream. A session in another broker epoch ends
-    /// those of all streams, because a new process may spread its partitions differently.
+    /// Begins a session of `follower`, and ends the older one of the same stream. A session in another broker epoch
+    /// ends those of all streams, because a new process may spread its partitions differently.
     pub(super) fn begin(&self, follower: BrokerId, broker_epoch: BrokerEpoch, stream: u32) -> SessionGuard {
         let mut newest = self.newest.lock();
         let streams = newest.entry(follower).or_insert(FollowerStreams { broker_epoch, sessions: BTreeMap::new() });

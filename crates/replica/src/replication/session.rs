@@ -7,8 +7,8 @@
 //! New values of high watermark and log start are sent along with records. If there are none, the values are sent
 //! alone after [`POSITIONS_DELAY`]. Sending each immediately would cost a response for each change (T27).
 //!
-//! A follower processes a response as a whole, before it acknowledges anything. So old records for a new replica are sent
-//! in [pieces](super::fetch_size), one for each response, after the records that producers wait for.
+//! A follower processes a response as a whole, before it acknowledges anything. So old records for a new replica are
+//! sent in [pieces](super::fetch_size), one for each response, after the records that producers wait for.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -246,7 +246,9 @@ impl ReplicaFetchSession {
             tokio::select! {
                 biased;
                 () = context.stopping.cancelled() => {
-                    return Some(status_from_error(partition_error(&PartitionError::ShuttingDown, &context.partitions.image())));
+                    return Some(
+                        status_from_error(partition_error(&PartitionError::ShuttingDown, &context.partitions.image()))
+                    );
                 }
                 () = guard.superseded.cancelled() => return Some(Status::aborted("a newer stream has taken over")),
                 () = responses.closed() => return None,
@@ -343,7 +345,8 @@ impl ReplicaFetchSession {
                         let now = Instant::now();
                         self.fetch_size.note_fetch(bytes, now - at, now);
                     }
-                    // The follower may have failed to apply the log start that it was told. It can't join the ISR without it.
+                    // The follower may have failed to apply the log start that it was told. It can't join the ISR
+                    // without it.
                     let lacked = entry.announced.take_if(|(_, log_start)| fetch.log_start_offset < *log_start);
                     reach::mark_if(lacked.is_some(), Mark::LogStartRepeated);
                 }

@@ -1,7 +1,8 @@
 //! Keeps the producer states of all replicas within the broker's budget, by forgetting those that have been silent for
 //! longest. An application that opens a producer for each request would otherwise use up the memory within a day.
 //!
-//! **Invariant**: a producer is kept while it has an open transaction, and for at least [`PERIOD`] after its last batch.
+//! **Invariant**: a producer is kept while it has an open transaction, and for at least [`PERIOD`] after its last
+//! batch.
 //!
 //! A producer that was forgotten can go on writing (KIP-360). Only a retry of its last batches would be stored again.
 
@@ -18,7 +19,8 @@ use crate::partitions::Partitions;
 
 /// The length of a generation.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The number of generations after which the producers are counted although nothing was appended. Some may have expired.
+/// The number of generations after which the producers are counted although nothing was appended. Some may have
+/// expired.
 const IDLE_GENERATIONS: u32 = 60;
 
 pub(crate) async fn run(partitions: Arc<Partitions>, metrics: Arc<ReplicaMetrics>, producers_max: usize) {

@@ -1,8 +1,8 @@
 //! Writes down which metadata the partitions have applied. The next process checks with it that the controllers still
 //! have that metadata.
 //!
-//! A new term of the controllers is written down at once. A backup of a stopped controller always lacks the next term, so
-//! even a broker that has crashed again and again notices its restore.
+//! A new term of the controllers is written down at once. A backup of a stopped controller always lacks the next term,
+//! so even a broker that has crashed again and again notices its restore.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use highwater_types::MetadataVersion;
 
 use crate::partitions::Partitions;
 
-/// Time between two writes within a term. After a crash, metadata that was applied since the last one is not remembered.
+/// Time between two writes within a term. After a crash, metadata that was applied since the last one is not
+/// remembered.
 const PERIOD: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(partitions: Arc<Partitions>) {

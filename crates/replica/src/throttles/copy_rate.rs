@@ -27,8 +27,8 @@ const RATE_MAX: f64 = 4096.0 * MIB;
 /// Reads can be ahead of the rate by this time, in seconds. The disks get the copies in small steps then, so that the
 /// syncs of producers never wait for many bytes.
 const AHEAD: f64 = 0.02;
-/// The rate grows by this factor while produce requests are as fast as usual. With a larger one, copies would be too fast
-/// in a large part of the time.
+/// The rate grows by this factor while produce requests are as fast as usual. With a larger one, copies would be too
+/// fast in a large part of the time.
 const GROWTH: f64 = 1.1;
 /// Time over which the requests of producers are looked at. In a shorter time there are too few.
 const OBSERVATION_MIN: Duration = Duration::from_millis(250);

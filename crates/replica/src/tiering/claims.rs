@@ -20,8 +20,8 @@ pub(super) struct ForeignClaim {
     seen_at: Instant,
 }
 
-/// Returns the key of the object that a cluster writes before it claims a topic's directory. Reading it costs a twelfth of a
-/// listing of the claims.
+/// Returns the key of the object that a cluster writes before it claims a topic's directory. Reading it costs a twelfth
+/// of a listing of the claims.
 pub fn claim_flag_key(topic_directory: &str) -> String {
     format!("{topic_directory}/claimed")
 }

@@ -26,8 +26,8 @@ impl TierTask {
                     if was_restored {
                         return Err(StepError::Gap(view.state.end(), local_start));
                     }
-                    // No object fills the gap. So retention or delete-records has moved this replica's start before the topic
-                    // was tiered, and an earlier leader had not followed yet.
+                    // No object fills the gap. So retention or delete-records has moved this replica's start before the
+                    // topic was tiered, and an earlier leader had not followed yet.
                     return self.commit(self.term.commit(local_start, None, NewestObject::Unchanged)).await;
                 }
                 let newest = NewestObject::Listed { previous: view.state.newest_key(), object };
@@ -39,8 +39,8 @@ impl TierTask {
     /// Returns the producers' states at the tier's end. There are none if the object is lost: reads and uploads report
     /// that, and the partition must be able to take the delete-records request that ends it.
     ///
-    /// A restored topic has none either. It has a new id, for which a running producer starts again at sequence number 0.
-    /// With the source's states, those batches would be acknowledged as duplicates, and dropped.
+    /// A restored topic has none either. It has a new id, for which a running producer starts again at sequence
+    /// number 0. With the source's states, those batches would be acknowledged as duplicates, and dropped.
     async fn read_producers(&self, view: &TierView) -> Result<Bytes, TierError> {
         let own = view.objects().filter(|tier| tier.newest.key.directory == self.directory);
         let Some(tier) = own else { return Ok(Bytes::new()) };
@@ -63,9 +63,12 @@ impl TierTask {
         let known = view.objects().map(|tier| tier.newest.key.attempt());
         for listed in listing.objects.iter().take_while(|listed| Some(listed.key.attempt()) > known) {
             let footer = match self.tiering.reader.footer(listed).await {
-                // The log gives out none of the object's offsets again. Its records are uploaded again, or reported as lost.
+                // The log gives out none of the object's offsets again. Its records are uploaded again, or reported as
+                // lost.
                 Err(error @ TierError::Corrupt { .. }) if self.partition.local_offsets()?.end >= listed.key.end => {
-                    tracing::warn!(partition = %self.term.partition, %error, "continuing the tier before a corrupt object");
+                    tracing::warn!(
+                        partition = %self.term.partition, %error, "continuing the tier before a corrupt object"
+                    );
                     continue;
                 }
                 footer => footer?,

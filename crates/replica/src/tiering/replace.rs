@@ -2,9 +2,9 @@
 //!
 //! Objects are never changed, and their footers name the earlier ones. So all later objects are replaced too.
 //!
-//! **Example.** The objects end at the offsets 10, 20, 30 and 40, and the second one is lost. The leader's log starts at 5.
-//! It uploads 10..40 under a new key, after the first object, and commits that as the newest one. The third and the fourth
-//! object stay until they expire, because restored topics may read them.
+//! **Example.** The objects end at the offsets 10, 20, 30 and 40, and the second one is lost. The leader's log starts
+//! at 5. It uploads 10..40 under a new key, after the first object, and commits that as the newest one. The third and
+//! the fourth object stay until they expire, because restored topics may read them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -84,11 +84,11 @@ impl TierTask {
         result
     }
 
-    /// Returns the last intact footer before `key` that the partition's directory has, except those that `tier` has replaced.
-    /// Also returns whether the footers of `tier` confirm that choice, which a lost one can prevent.
+    /// Returns the last intact footer before `key` that the partition's directory has, except those that `tier` has
+    /// replaced. Also returns whether the footers of `tier` confirm that choice, which a lost one can prevent.
     ///
-    /// If there is no such footer, fails with `lost` unless this broker has seen the newest object, because it may have the
-    /// wrong bucket.
+    /// If there is no such footer, fails with `lost` unless this broker has seen the newest object, because it may have
+    /// the wrong bucket.
     async fn object_before(
         &self,
         tier: &Tier,

@@ -13,7 +13,8 @@ use crate::partition::{Activity, TierView};
 struct Checked {
     view: TierView,
     config: Arc<TopicConfig>,
-    /// The size of the log beyond the tier, in segments. It grows without a change of the tier while nothing is uploaded.
+    /// The size of the log beyond the tier, in segments. It grows without a change of the tier while nothing is
+    /// uploaded.
     segments_beyond: u64,
     /// The time from which the age of the oldest object counts.
     oldest: TimestampMs,

@@ -38,11 +38,13 @@ pub(super) struct TierTask {
     pub term: TierTerm,
     pub topic: TopicName,
     pub directory: Directory,
-    /// Held from the plan of an object until its commit has an outcome. So each attempt builds on all committed objects.
+    /// Held from the plan of an object until its commit has an outcome. So each attempt builds on all committed
+    /// objects.
     pub writing: Mutex<()>,
     /// A replacement has added objects among the old ones, which the remembered listings of the deletion lack.
     pub has_replaced: AtomicBool,
-    /// A replacement may continue objects that an earlier one has replaced, so the tier may have the earlier loss again.
+    /// A replacement may continue objects that an earlier one has replaced, so the tier may have the earlier loss
+    /// again.
     pub needs_recheck: AtomicBool,
     /// The offsets at which a consumer or an upload has last found a lost object. The scrubber checks them next.
     pub suspected: parking_lot::Mutex<Option<Range<Offset>>>,
@@ -174,7 +176,9 @@ impl TierTask {
             Activity::Retention | Activity::Deletion | Activity::Scrub | Activity::Repair => {}
         }
         if let Some(suppressed) = self.tiering.warnings.admit(&(activity as u8, kind.map(|kind| kind as u8))) {
-            tracing::warn!(%topic, %partition, ?activity, %error, suppressed, "a tiered storage task has failed; retrying");
+            tracing::warn!(
+                %topic, %partition, ?activity, %error, suppressed, "a tiered storage task has failed; retrying"
+            );
         }
         kind
     }

@@ -19,8 +19,8 @@ use crate::partition::{PartitionError, UploadPlan};
 const BLOCK_BYTES: usize = 1 << 20;
 
 impl TierTask {
-    /// Takes the next step toward an uploaded log. Returns false if none is due. `last` is the last object that this task has
-    /// known to be committed. It may have expired since.
+    /// Takes the next step toward an uploaded log. Returns false if none is due. `last` is the last object that this
+    /// task has known to be committed. It may have expired since.
     pub(super) async fn upload_next(&self, last: &mut Option<ObjectRef>) -> Result<bool, StepError> {
         let _writing = self.writing.lock().await;
         if let Some(tier) = self.partition.tier().and_then(|(view, _)| view.objects()) {

@@ -274,8 +274,8 @@ impl Leader {
         })
     }
 
-    /// Returns whether time alone changes nothing, so that [`tick`](Self::tick) need not be called before the next event.
-    /// Every follower is in the ISR then, and has the whole log.
+    /// Returns whether time alone changes nothing, so that [`tick`](Self::tick) need not be called before the next
+    /// event. Every follower is in the ISR then, and has the whole log.
     pub fn is_steady(&self) -> bool {
         let is_in_sync = |(broker, progress): (&BrokerId, &FollowerProgress)| {
             self.view.isr.contains(broker) && progress.has_whole_log(self.log.end, self.config.durability)

@@ -94,8 +94,9 @@ fn the_earlier_disk_of_an_uncleanly_elected_replica_is_not_eligible() {
     assert_passes(&setup(2, 1, Durability::Sync), &steps, State::UncleanElection, 1);
 }
 
-/// Broker 1 wins an unclean election while the disk of broker 3, which has another history, is not mounted. When that disk
-/// is back, broker 3 must not be eligible: it would lead after the crash of broker 1, whose log would then be deleted.
+/// Broker 1 wins an unclean election while the disk of broker 3, which has another history, is not mounted. When that
+/// disk is back, broker 3 must not be eligible: it would lead after the crash of broker 1, whose log would then be
+/// deleted.
 #[test]
 fn a_disk_that_was_missing_in_an_unclean_election_does_not_return_as_a_copy() {
     let toggle_mount = |brokers, restart| Step::Disk { brokers, fault: DiskFault::ToggleMount, restart };
@@ -110,8 +111,8 @@ fn a_disk_that_was_missing_in_an_unclean_election_does_not_return_as_a_copy() {
     assert_passes(&setup, &steps, State::UncleanElection, 2);
 }
 
-/// Broker 1 deletes all its records, and broker 2 wins an unclean election without them. It then writes other records at
-/// the same offsets. Broker 1 must copy them, although its empty log starts after them.
+/// Broker 1 deletes all its records, and broker 2 wins an unclean election without them. It then writes other records
+/// at the same offsets. Broker 1 must copy them, although its empty log starts after them.
 #[test]
 fn an_emptied_log_goes_back_to_the_start_of_an_uncleanly_elected_leader() {
     let mut steps = vec![Step::Fence(1), hear_metadata(0), append(3)];
@@ -185,9 +186,9 @@ fn the_loss_of_a_forcibly_elected_log_causes_another_election() {
     assert_passes(&Setup { replicas: 2, ..setup(5, 2, Durability::Sync) }, &steps, State::UncleanElection, 2);
 }
 
-/// Broker 1 returns with an older disk, and reads the end of that log while the partition has no leader. Before its report
-/// arrives, broker 2 leads and is fenced again. Broker 1 must not be elected for that report, because it replaces the log
-/// once it hears that broker 2 leads (T19).
+/// Broker 1 returns with an older disk, and reads the end of that log while the partition has no leader. Before its
+/// report arrives, broker 2 leads and is fenced again. Broker 1 must not be elected for that report, because it
+/// replaces the log once it hears that broker 2 leads (T19).
 #[test]
 fn a_log_end_from_before_the_last_leader_wins_no_election() {
     let toggle_mount = |restart| Step::Disk { brokers: 1, fault: DiskFault::ToggleMount, restart };

@@ -93,7 +93,8 @@ impl Converter<'_> {
         Ok(Value::Record(values))
     }
 
-    /// Converts the default of a field. A schema writes bytes as a string with one character for each, and not as base64.
+    /// Converts the default of a field. A schema writes bytes as a string with one character for each, and not as
+    /// base64.
     fn convert_default(&mut self, default: &Json, schema: &Schema) -> Result<Value, String> {
         let bytes = || default.as_str().map(|text| text.chars().map(|c| c as u8).collect::<Vec<u8>>());
         match (schema, bytes()) {

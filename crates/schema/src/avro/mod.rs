@@ -91,8 +91,8 @@ impl AvroSchema {
     }
 }
 
-/// Returns whether a schema has the form `{"name": "A", "type": {"name": "B", ...}}`, which is not valid Avro. The library
-/// stores such a reference as B, and panics when it does not find A.
+/// Returns whether a schema has the form `{"name": "A", "type": {"name": "B", ...}}`, which is not valid Avro. The
+/// library stores such a reference as B, and panics when it does not find A.
 fn wraps_named_type(text: &str) -> bool {
     serde_json::from_str::<serde_json::Value>(text).is_ok_and(|schema| schema.pointer("/type/name").is_some())
 }

@@ -1,5 +1,5 @@
-//! Protobuf, with its canonical JSON. Fields have the names of the `.proto` file, and those with their default value are
-//! written too, so that a search finds `count=0`.
+//! Protobuf, with its canonical JSON. Fields have the names of the `.proto` file, and those with their default value
+//! are written too, so that a search finds `count=0`.
 
 mod compile;
 mod schemaless;

@@ -1,8 +1,8 @@
 //! Reads Protobuf without a schema, as `protoc --decode_raw` does.
 //!
-//! The encoding has only numbers of fields and four kinds of values, so the rest is a guess. Example: `08 96 01 12 02 68
-//! 69` becomes `{"1":150,"2":"hi"}`. A field with a length is text if it can be read as such, otherwise a message if it
-//! parses as one, and otherwise base64. A field that occurs several times is an array.
+//! The encoding has only numbers of fields and four kinds of values, so the rest is a guess. Example:
+//! `08 96 01 12 02 68 69` becomes `{"1":150,"2":"hi"}`. A field with a length is text if it can be read as such,
+//! otherwise a message if it parses as one, and otherwise base64. A field that occurs several times is an array.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Lets the host and other containers use the same port.
 //!
-//! A client asks its bootstrap address for the broker's address, and connects there. No single address suits everybody. So
-//! connections from the container's own networks go to a second listener, which has no port of its own.
+//! A client asks its bootstrap address for the broker's address, and connects there. No single address suits everybody.
+//! So connections from the container's own networks go to a second listener, which has no port of its own.
 //!
 //! Example: the container is 172.18.0.2 in 172.18.0.0/16. The published port forwards from the gateway 172.18.0.1, and
 //! those clients are told 127.0.0.1:9092. A client at 172.18.0.3 is told 172.18.0.2:9092.
@@ -68,8 +68,8 @@ pub(super) struct ContainerNet {
 }
 
 impl ContainerNet {
-    /// Adds the second listener to `config`. Returns `None` if the advertised address may suit other containers already, or
-    /// if there is no network.
+    /// Adds the second listener to `config`. Returns `None` if the advertised address may suit other containers
+    /// already, or if there is no network.
     pub fn add_listener(config: &mut Config) -> Option<Self> {
         let port = config.broker.listen.port;
         let is_taken = config.kafka.listeners.get(CONTAINERS_LISTENER).is_some();

@@ -1,7 +1,8 @@
-//! Translates the environment variables of Kafka's container images. `KAFKA_NUM_PARTITIONS` is the config `num.partitions`.
+//! Translates the environment variables of Kafka's container images. `KAFKA_NUM_PARTITIONS` is the config
+//! `num.partitions`.
 //!
-//! Each variable has one of four outcomes: it is applied, it describes what the node does anyway, it is named in a warning,
-//! or it stops the start. Warnings do not show values, which can be passwords.
+//! Each variable has one of four outcomes: it is applied, it describes what the node does anyway, it is named in a
+//! warning, or it stops the start. Warnings do not show values, which can be passwords.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -265,10 +266,13 @@ mod tests {
     #[test]
     fn the_variables_of_one_kafka_node_become_settings_defaults_and_a_warning() {
         let Translation { settings, defaults, warnings, .. } = translate(
-            "NODE_ID=0 PROCESS_ROLES=broker,controller CONTROLLER_QUORUM_VOTERS=0@kafka:9093 CONTROLLER_LISTENER_NAMES=RAFT
-             LISTENERS=HOST://:9092,RAFT://:9093,DOCKER://kafka:29092 ADVERTISED_LISTENERS=HOST://localhost:19092,DOCKER://kafka:29092
+            "NODE_ID=0 PROCESS_ROLES=broker,controller CONTROLLER_QUORUM_VOTERS=0@kafka:9093 \
+             CONTROLLER_LISTENER_NAMES=RAFT
+             LISTENERS=HOST://:9092,RAFT://:9093,DOCKER://kafka:29092 \
+             ADVERTISED_LISTENERS=HOST://localhost:19092,DOCKER://kafka:29092
              LISTENER_SECURITY_PROTOCOL_MAP=HOST:PLAINTEXT,RAFT:PLAINTEXT,DOCKER:PLAINTEXT,SSL:SSL NUM_PARTITIONS=3
-             OFFSETS_TOPIC_REPLICATION_FACTOR=1 OFFSETS_RETENTION_MINUTES=2 LOG_RETENTION_HOURS=1 LOG_RETENTION_MINUTES=1
+             OFFSETS_TOPIC_REPLICATION_FACTOR=1 OFFSETS_RETENTION_MINUTES=2 LOG_RETENTION_HOURS=1 \
+             LOG_RETENTION_MINUTES=1
              AUTO_CREATE_TOPICS_ENABLE=False HEAP_OPTS=-Xmx1g MAX_CONNECTIONS=-1",
         )
         .unwrap();

@@ -1,7 +1,8 @@
 //! `highwater server --dev`: one node for development and tests.
 //!
-//! The mode changes only defaults, so the node has the same code and durability as any other. In the container image it also
-//! reads [Kafka's variables](kafka_variables), and gives [other containers](container_net) an address that they can reach.
+//! The mode changes only defaults, so the node has the same code and durability as any other. In the container image it
+//! also reads [Kafka's variables](kafka_variables), and gives [other containers](container_net) an address that they
+//! can reach.
 
 mod container_net;
 mod kafka_variables;
@@ -26,7 +27,8 @@ use crate::config::{Origin, SettingFlags, load_over};
 
 const LOOPBACK: &str = "127.0.0.1";
 const ALL_ADDRESSES: &str = "0.0.0.0";
-/// The file in the first data directory with the topic defaults from the variables of the last start, as lines of `KEY=VALUE`.
+/// The file in the first data directory with the topic defaults from the variables of the last start, as lines of
+/// `KEY=VALUE`.
 const LAST_DEFAULTS_FILE: &str = "kafka-variables";
 
 type Configs = BTreeMap<String, String>;
@@ -42,8 +44,8 @@ pub struct DevNode {
 }
 
 impl DevNode {
-    /// Reads the settings of a development node. Kafka's variables override all but flags. Fails, with a message for the
-    /// user, if the settings are wrong, or ask for security or for other nodes.
+    /// Reads the settings of a development node. Kafka's variables override all but flags. Fails, with a message for
+    /// the user, if the settings are wrong, or ask for security or for other nodes.
     pub fn load(file: Option<&Path>, flags: &SettingFlags, is_container: bool) -> Result<(Config, Self), String> {
         // Outside of the image, variables such as KAFKA_SASL_USERNAME are meant for clients.
         let variables = std::env::vars_os().filter(|_| is_container);
@@ -58,7 +60,8 @@ impl DevNode {
         if has_security || !config.is_alone() {
             let what = if has_security { "security" } else { "other nodes" };
             return Err(format!(
-                "--dev is a single node without security, but the settings ask for {what}; use the command `server` without --dev"
+                "--dev is a single node without security, but the settings ask for {what}; use the command `server` \
+                 without --dev"
             ));
         }
         if let Some(super_user) = super_user {
@@ -114,8 +117,8 @@ impl DevNode {
     }
 }
 
-/// Returns the changes by which the `stored` configs follow the variables from their `last` values to their `current` ones.
-/// As in Kafka, a value that an administrator has set overrides the variable.
+/// Returns the changes by which the `stored` configs follow the variables from their `last` values to their `current`
+/// ones. As in Kafka, a value that an administrator has set overrides the variable.
 fn follow_variables(stored: &Configs, last: &Configs, current: &Configs) -> BTreeMap<String, Option<String>> {
     let keys = last
         .keys()

@@ -24,7 +24,8 @@ async fn connect(test: &TestBroker) -> TcpStream {
     soon(TcpStream::connect(("127.0.0.1", test.port))).await.unwrap()
 }
 
-/// Opens a connection and makes a call on it, after which it can't be evicted. It stays open until the result is dropped.
+/// Opens a connection and makes a call on it, after which it can't be evicted. It stays open until the result is
+/// dropped.
 async fn connect_and_call(test: &TestBroker) -> impl Sized + use<> {
     let mut client = DataClient::new(channel(&Env::real().net, "127.0.0.1", test.port));
     let requests = futures::stream::empty::<highwater_proto::v1::ProduceRequest>();

@@ -139,8 +139,8 @@ async fn a_follower_goes_on_with_its_leader_after_its_log_has_moved() {
     assert_eq!(change.await.leader, Some(broker(2)));
 }
 
-/// Begins to move a log, and holds the move up in its last step, in which nobody has the log. It goes on once the disk is
-/// not stalled any more.
+/// Begins to move a log, and holds the move up in its last step, in which nobody has the log. It goes on once the disk
+/// is not stalled any more.
 async fn begin_last_step(test: &TestBroker, tp: TopicPartition, to: &str) {
     let partition = test.partition(tp);
     let files = partition.lock_files().await;

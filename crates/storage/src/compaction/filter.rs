@@ -94,8 +94,9 @@ impl DeleteHorizons {
         self.0 = Some((earliest.min(horizon), latest.max(horizon)));
     }
 
-    /// Returns when a pass is due although the log has no new records. That is at the latest horizon, so a busy log gets
-    /// no additional passes. But horizons from a longer `delete.retention.ms` than the current one delay no others.
+    /// Returns when a pass is due although the log has no new records. That is at the latest horizon, so a busy log
+    /// gets no additional passes. But horizons from a longer `delete.retention.ms` than the current one delay no
+    /// others.
     pub(super) fn next_pass_at(&self, rules: &PassRules) -> Option<TimestampMs> {
         self.0.map(|(earliest, latest)| rules.new_horizon().clamp(earliest, latest))
     }

@@ -354,9 +354,9 @@ impl RunningPass {
 /// Returns groups of neighbouring segments that fit into one segment together. Segments in which nothing is to be
 /// cleaned are left out.
 ///
-/// Retention goes by a segment's newest record. If old segments were merged with new ones again and again, their records
-/// would never expire. So only segments of the same window of time are merged. The windows are fixed, because a limit on
-/// the distance between two segments would move on with each pass.
+/// Retention goes by a segment's newest record. If old segments were merged with new ones again and again, their
+/// records would never expire. So only segments of the same window of time are merged. The windows are fixed, because a
+/// limit on the distance between two segments would move on with each pass.
 fn group_segments(plan: &PassPlan, clean_to: Offset) -> VecDeque<Vec<SealedSegment>> {
     let window =
         |sealed: &SealedSegment| u64::try_from(sealed.max_timestamp.get()).ok()?.checked_div(plan.merge_window_ms?);

@@ -67,7 +67,8 @@ pub struct CompactionLimits {
 pub struct CompactionNeed {
     pub clean_bytes: u64,
     pub dirty_bytes: u64,
-    /// A pass is due however little is dirty: records have waited too long for one, or tombstones or markers have expired.
+    /// A pass is due however little is dirty: records have waited too long for one, or tombstones or markers have
+    /// expired.
     pub is_overdue: bool,
 }
 
@@ -90,7 +91,8 @@ pub struct Compacted {
     pub bytes_after: u64,
     pub segments_before: usize,
     pub segments_after: usize,
-    /// The pass has gone through all that it was to clean. Otherwise the log was changed meanwhile, or its owner has ended the pass.
+    /// The pass has gone through all that it was to clean. Otherwise the log was changed meanwhile, or its owner has
+    /// ended the pass.
     pub is_whole: bool,
 }
 

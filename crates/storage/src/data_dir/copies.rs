@@ -136,7 +136,9 @@ pub fn finish_interrupted_copies(dirs: &mut [(Arc<DataDir>, OpenedDataDir)]) -> 
                 .rename(&copy, &here.partition_path(partition))
                 .and_then(|()| here.disk.sync_dir_blocking(&here.path))
                 .map_err(io)?;
-            tracing::info!(%partition, path = %here.path.display(), "finished the move of a log to this data directory");
+            tracing::info!(
+                %partition, path = %here.path.display(), "finished the move of a log to this data directory"
+            );
             dirs[index].1.partitions.push(partition);
         }
         dirs[index].1.partitions.sort_unstable();

@@ -53,7 +53,9 @@ impl Directories {
                     Ok(DirectoryContent::NoRecords) => unneeded.push(directory),
                     Ok(DirectoryContent::MaybeRecords) => {
                         let target = quarantine_directory(disk, path, partition, &directory)?;
-                        tracing::warn!(path = %target.display(), "a partition's directory without a log was quarantined");
+                        tracing::warn!(
+                            path = %target.display(), "a partition's directory without a log was quarantined"
+                        );
                         found.quarantined.insert(target);
                     }
                     Err(error) if disk::is_shortage(&error) => return Err(error),
@@ -66,7 +68,9 @@ impl Directories {
             } else if entry.name.split_once(QUARANTINE_SUFFIX).is_some_and(|(name, _)| parse_partition(name).is_some())
             {
                 let target = path.join(&entry.name);
-                tracing::warn!(path = %target.display(), "a log was quarantined; remove it if nobody needs its records");
+                tracing::warn!(
+                    path = %target.display(), "a log was quarantined; remove it if nobody needs its records"
+                );
                 found.quarantined.insert(target);
             } else {
                 tracing::warn!(
@@ -96,8 +100,8 @@ impl Directories {
 /// Removes directories that an earlier run has left in the data directory `path`. Their names must be durable.
 ///
 /// Example: a process renames `P` to `P.deleted`, and dies before it has synced the data directory. The next one finds
-/// `P.deleted`, and removes it. Without a sync in between, a power loss after that could bring `P` back, with any part of its
-/// files.
+/// `P.deleted`, and removes it. Without a sync in between, a power loss after that could bring `P` back, with any part
+/// of its files.
 fn remove_unneeded(disk: &dyn Disk, path: &Path, directories: &[PathBuf]) -> io::Result<()> {
     if directories.is_empty() {
         return Ok(());

@@ -43,8 +43,8 @@ impl DataDir {
         }
     }
 
-    /// Returns whether the file of the running journal was removed or replaced. [`DataDir::maintain_journal`] then takes
-    /// the data directory offline. Blocks.
+    /// Returns whether the file of the running journal was removed or replaced. [`DataDir::maintain_journal`] then
+    /// takes the data directory offline. Blocks.
     pub fn is_journal_removed(&self) -> io::Result<bool> {
         let Some(file) = self.journal.file() else { return Ok(false) };
         Ok(self.disk.file_id(&self.path.join(JOURNAL_FILE))? != Some(file.file_id()?))

@@ -13,7 +13,8 @@ use crate::log::{Log, remove_files};
 use crate::log_directory::LogOrigin;
 use crate::placeholder::{self, Placeholder};
 
-/// The most that a log needs when it gets its files: a directory, four files and the placeholder, with its first records.
+/// The most that a log needs when it gets its files: a directory, four files and the placeholder, with its first
+/// records.
 const INODES_OF_LOG: u64 = 6;
 const BYTES_OF_LOG: u64 = 32 << 10;
 
@@ -30,7 +31,8 @@ impl DataDir {
     /// files yet. Flush each of them soon ([`Log::request_flush`]), because it holds its records in memory until then.
     ///
     /// Returns `None`, and creates nothing, if the journal is not running, before [`DataDir::begin_run`], or if the
-    /// disk fails, is short of file descriptors, or would have no room for the files. Use [`DataDir::open_log_in_epoch`] then.
+    /// disk fails, is short of file descriptors, or would have no room for the files. Use
+    /// [`DataDir::open_log_in_epoch`] then.
     pub async fn create_logs(self: &Arc<Self>, logs: Vec<NewLog>) -> Option<Vec<Log>> {
         let run = *self.current_run.get()?;
         let journal = self.journal.id()?;

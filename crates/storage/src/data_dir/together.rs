@@ -28,8 +28,8 @@ impl DataDir {
         is_synced
     }
 
-    /// Gives the logs with placeholders their directories. Returns false if a sync has failed. A placeholder that stays is
-    /// replaced when its log is opened.
+    /// Gives the logs with placeholders their directories. Returns false if a sync has failed. A placeholder that stays
+    /// is replaced when its log is opened.
     fn replace_placeholders(&self, partitions: &[TopicPartition], sync: impl Fn() -> bool) -> bool {
         let mut placeholders: Vec<_> = partitions.iter().filter_map(|partition| self.placeholder(*partition)).collect();
         if placeholders.is_empty() || !self.has_room_for_logs(0) {

@@ -29,6 +29,7 @@ impl FileCalls {
 
 /// Counts a call of this thread.
 pub(super) fn count_file_call() {
-    // Only this thread writes the counter, so the increment need not be atomic. A thread that is exiting has no counter.
+    // Only this thread writes the counter, so the increment need not be atomic. A thread that is exiting has no
+    // counter.
     let _ = OF_THIS_THREAD.try_with(|calls| calls.0.0.store(calls.count() + 1, Ordering::Relaxed));
 }

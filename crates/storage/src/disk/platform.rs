@@ -1,6 +1,7 @@
 //! The calls on files that only some operating systems have.
 //!
-//! All of them are optimizations. Durability needs none: `File::sync_data` and `File::sync_all` use `F_FULLFSYNC` on macOS.
+//! All of them are optimizations. Durability needs none: `File::sync_data` and `File::sync_all` use `F_FULLFSYNC` on
+//! macOS.
 
 use std::fs::File;
 use std::io;

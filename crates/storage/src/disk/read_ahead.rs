@@ -189,8 +189,8 @@ impl ReadAhead {
         self.retain(|chunk| chunk.file != file || chunk.offset + READ_AHEAD_BYTES <= offset);
     }
 
-    /// Notes a read in the chunk at `offset`. Drops the chunks that the reader has left behind, and keeps this chunk and
-    /// the next one from expiring.
+    /// Notes a read in the chunk at `offset`. Drops the chunks that the reader has left behind, and keeps this chunk
+    /// and the next one from expiring.
     fn note_read_in(&self, file: FileId, offset: u64) {
         self.retain(|chunk| {
             if chunk.file == file && [offset, offset + READ_AHEAD_BYTES].contains(&chunk.offset) {

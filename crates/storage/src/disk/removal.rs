@@ -72,8 +72,8 @@ impl FileRemover {
         unlinked.into_iter().for_each(|file| self.free_in_steps(file));
     }
 
-    /// Calls `unlink`, which removes the name `path` from its file, or gives it to another file. If nothing else needs the
-    /// file, its space is free soon after that.
+    /// Calls `unlink`, which removes the name `path` from its file, or gives it to another file. If nothing else needs
+    /// the file, its space is free soon after that.
     pub(super) fn unlink(&self, path: &Path, unlink: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let is_large = fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.len() > STEP_BYTES);
         // If the process has no file descriptor left, the file is removed in one step.

@@ -1,9 +1,9 @@
 //! The journal of a data directory: small appends to any number of logs become durable by one synchronous write.
 //!
-//! An append goes to its segment's page cache. To make it durable, the log copies it into the journal as an *entry*, and
-//! leaves the segment unsynced. The entries that gather during one such write are written together, as a *group*. A log
-//! is *flushed* later, by an fsync of its segment, and *pins* the journal from its oldest unflushed entry until then. The
-//! journal is read only at a start after a crash, when recovery puts back what the segments lack.
+//! An append goes to its segment's page cache. To make it durable, the log copies it into the journal as an *entry*,
+//! and leaves the segment unsynced. The entries that gather during one such write are written together, as a *group*. A
+//! log is *flushed* later, by an fsync of its segment, and *pins* the journal from its oldest unflushed entry until
+//! then. The journal is read only at a start after a crash, when recovery puts back what the segments lack.
 //!
 //! **Example.** Logs A and B are flushed up to offsets 10 and 70.
 //! 1. Both append a record. The two entries are written as the group at page 500. A and B are durable up to 11 and 71.
@@ -12,22 +12,22 @@
 //! 4. The power fails, and A's segment ends at offset 10. Recovery appends offsets 10 and 11 from pages 500 and 501.
 //!
 //! **Invariants**
-//! - J1. Every batch between a log's flushed and durable offset is in a synced group that the log pins. Pinned pages are
-//!   not overwritten.
-//! - J2. An entry begins at its log's durable offset, and is only made if appends are all that the log has to sync. So a
-//!   new segment or a truncation is synced in the log's own files before the next entry.
+//! - J1. Every batch between a log's flushed and durable offset is in a synced group that the log pins. Pinned pages
+//!   are not overwritten.
+//! - J2. An entry begins at its log's durable offset, and is only made if appends are all that the log has to sync. So
+//!   a new segment or a truncation is synced in the log's own files before the next entry.
 //! - J3. A recovery point never passes the flushed offset, unless it is the log's start.
-//! - J4. Only the newest group can be torn, and nobody was told about that one. It counts if all its pages are intact. If an
-//!   older page is corrupt that a log pinned, any log that uses the journal may lack records, and is possibly
+//! - J4. Only the newest group can be torn, and nobody was told about that one. It counts if all its pages are intact.
+//!   If an older page is corrupt that a log pinned, any log that uses the journal may lack records, and is possibly
 //!   truncated. It still gets back all entries before that page.
 //! - J5. After a failed write or fdatasync the journal takes nothing more, and the data directory goes offline. While
 //!   the journal is full or not started, logs sync their own files.
 //! - J6. An entry is put back only into the log that it came from ([`LogOrigin`](crate::LogOrigin)), and only behind a
-//!   batch of the leader epoch that preceded it, where no later segment begins. So whatever a crash interrupts, the log is
-//!   one that the replica once had.
-//! - J7. A log's synced checkpoint or placeholder names the journal before the log's first entry, and until the log is closed
-//!   or recovered. So a log that meets another journal or none is possibly truncated: its directory was moved, or the
-//!   file was replaced.
+//!   batch of the leader epoch that preceded it, where no later segment begins. So whatever a crash interrupts, the log
+//!   is one that the replica once had.
+//! - J7. A log's synced checkpoint or placeholder names the journal before the log's first entry, and until the log is
+//!   closed or recovered. So a log that meets another journal or none is possibly truncated: its directory was moved,
+//!   or the file was replaced.
 //! - J8. Expired pages are overwritten with zeroes, so that no copy of a deleted record stays in a quiet journal. A
 //!   page is erased only after a synced group has said that no log needs it. Recovery would take it for corrupt before.
 //!
@@ -307,8 +307,8 @@ impl Journal {
         file.sync().await
     }
 
-    /// Fails if somebody has shortened the file, and extends it if that is due: after a full disk no group does that. Does
-    /// nothing while a group is being written.
+    /// Fails if somebody has shortened the file, and extends it if that is due: after a full disk no group does that.
+    /// Does nothing while a group is being written.
     pub(crate) fn check_length(&self) -> io::Result<()> {
         let (Ok(_writing), Some(file)) = (self.writing.try_lock(), self.file()) else { return Ok(()) };
         if Some(file.len()?) < self.with_ring(|ring| ring.allocated_bytes()) {

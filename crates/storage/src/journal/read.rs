@@ -18,7 +18,8 @@ const PAGES_PER_READ: usize = 256;
 pub struct JournalContent {
     /// `None` if no page is intact.
     pub id: Option<JournalId>,
-    /// The runs of each log, in the order of their offsets. There are several only if the entries between them are corrupt.
+    /// The runs of each log, in the order of their offsets. There are several only if the entries between them are
+    /// corrupt.
     pub runs: BTreeMap<TopicPartition, Vec<JournaledRun>>,
     /// Pages that were synced and pinned are corrupt or missing. Any log may have had entries there.
     pub is_corrupt: bool,

@@ -108,8 +108,9 @@ impl Ring {
     /// Returns whether the gathering group may have so many pages.
     ///
     /// The largest possible group must still fit behind it. Example: a ring has 100 pages, and the group at page 195
-    /// says that pages from 100 on are needed. The log that pins them is flushed. If the next group took pages 196 to 205
-    /// and were torn, recovery would go by the group at page 195, and take the overwritten pages 100 to 105 for corrupt.
+    /// says that pages from 100 on are needed. The log that pins them is flushed. If the next group took pages 196 to
+    /// 205 and were torn, recovery would go by the group at page 195, and take the overwritten pages 100 to 105 for
+    /// corrupt.
     fn has_room_for(&self, pages: u64) -> bool {
         let group_pages_max = GROUP_PAGES_MAX.min(self.capacity / 4);
         let end = self.next + pages;

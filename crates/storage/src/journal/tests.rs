@@ -664,7 +664,9 @@ proptest! {
         let file = SimDisk::new(1).mount().open(Path::new("/journal"), OpenMode::Create).unwrap();
         for (first_page, needed_from, entry_bytes, entries) in groups {
             let entry_bytes = entry_bytes.unwrap_or(entries.len() as u32);
-            let header = GroupHeader { journal: JournalId::new(Path::new("/"), 1), first_page: base + first_page, needed_from, entry_bytes };
+            let header = GroupHeader {
+                journal: JournalId::new(Path::new("/"), 1), first_page: base + first_page, needed_from, entry_bytes
+            };
             file.write_at(file.len().unwrap(), &[IoSlice::new(&encode_group(header, &entries))]).unwrap();
         }
         read_journal(&*file).unwrap();

@@ -46,7 +46,8 @@ impl Log {
     }
 
     /// Writes the high watermark, the recovery point and the indexes. The next sync makes the first two durable and
-    /// flushes the log, so request one after this call. Call it every minute, and when [`Log::needs_checkpoint`] says so.
+    /// flushes the log, so request one after this call. Call it every minute, and when [`Log::needs_checkpoint`] says
+    /// so.
     pub fn checkpoint(&mut self, high_watermark: Offset) -> Result<(), LogError> {
         self.checked(|log| {
             log.check_open()?;

@@ -109,8 +109,8 @@ impl Log {
         Some(CompactionNeed { clean_bytes, dirty_bytes, is_overdue })
     }
 
-    /// Returns the age at which dirty records are compacted however few they are, so that the tombstones among them take
-    /// effect. That is `delete.retention.ms`, or longer for a large log. `None` if the topic is not compacted.
+    /// Returns the age at which dirty records are compacted however few they are, so that the tombstones among them
+    /// take effect. That is `delete.retention.ms`, or longer for a large log. `None` if the topic is not compacted.
     pub(super) fn dirty_wait_ms(&self) -> Option<u64> {
         Some(self.config.compaction?.delete_retention_ms.max(self.size_bytes() / AGED_BYTES_PER_MS))
     }

@@ -5,8 +5,8 @@
 //! rest, and opens the copy. Requests that come during this short pause fail with an error after which clients try
 //! again. If the last step fails before the copy has replaced the original, the log goes on where it is.
 //!
-//! **Invariant**: the copy is opened only with everything that the log had when it was closed. A segment that was truncated,
-//! repaired or compacted after it was copied is copied again.
+//! **Invariant**: the copy is opened only with everything that the log had when it was closed. A segment that was
+//! truncated, repaired or compacted after it was copied is copied again.
 //!
 //! The module `data_dir::copies` describes the steps by which the copy replaces the original, and what happens if the
 //! broker crashes between them.
@@ -167,8 +167,8 @@ impl LogCopy {
         self.copied.get(&segment.base()).map_or(0, |copied| copied.bytes)
     }
 
-    /// Copies up to `bytes_max` bytes more. Call [`update`](Self::update) with the same source before. Returns the number of
-    /// bytes, or `None` if the log was truncated meanwhile, or the segment was removed from it.
+    /// Copies up to `bytes_max` bytes more. Call [`update`](Self::update) with the same source before. Returns the
+    /// number of bytes, or `None` if the log was truncated meanwhile, or the segment was removed from it.
     pub async fn copy_piece(&mut self, source: &CopySource, bytes_max: u64) -> io::Result<Option<u64>> {
         let Some(segment) = source.segments.iter().find(|segment| !self.is_complete(segment)) else {
             return Ok(Some(0));
@@ -285,7 +285,8 @@ impl LogCopy {
 }
 
 impl Piece {
-    /// Copies the piece, and the indexes if it is the last one of its segment. Returns the file, which has to be synced.
+    /// Copies the piece, and the indexes if it is the last one of its segment. Returns the file, which has to be
+    /// synced.
     fn copy(&self) -> io::Result<Arc<dyn DiskFile>> {
         let segment = &self.segment.segment;
         let from = segment.file(&*self.from_disk)?;

@@ -76,8 +76,8 @@ impl Log {
 }
 
 impl DiscardJob {
-    /// Reads the range's segment. If the range may have had a transaction marker, this also reads the log from its start,
-    /// at most to its end.
+    /// Reads the range's segment. If the range may have had a transaction marker, this also reads the log from its
+    /// start, at most to its end.
     ///
     /// Fails with [`DiscardError::OtherCorruption`] unless exactly the range is corrupt in this read too, so that one
     /// bad read costs no records. Corruption that is not noted is the same error, because it may hide markers.

@@ -259,8 +259,8 @@ impl Log {
     pub fn end_offset(&self) -> Offset {
         self.active.end
     }
-    /// All records below this offset are on the disk, in their segments or in the journal, and so are the names of their
-    /// files.
+    /// All records below this offset are on the disk, in their segments or in the journal, and so are the names of
+    /// their files.
     pub fn durable_offset(&self) -> Offset {
         self.sync.durable()
     }

@@ -92,9 +92,9 @@ impl Log {
         self.producers.states.ongoing_transaction(producer)
     }
 
-    /// Returns the first offset of the oldest transaction that is open, whose marker is not below `high_watermark` (T32),
-    /// or whose marker may be corrupt and was never read. It is never before the log's start, although retention or
-    /// delete-records may have removed the beginning of that transaction.
+    /// Returns the first offset of the oldest transaction that is open, whose marker is not below `high_watermark`
+    /// (T32), or whose marker may be corrupt and was never read. It is never before the log's start, although retention
+    /// or delete-records may have removed the beginning of that transaction.
     pub fn first_unstable_offset(&self, high_watermark: Offset) -> Option<Offset> {
         let in_doubt = self.producers.gaps.iter().filter_map(Gap::first_in_doubt);
         let first = in_doubt.chain(self.producers.states.first_unstable_offset(high_watermark)).min()?;
@@ -165,8 +165,9 @@ impl Log {
         self.producers.states.encode_deleted(start)
     }
 
-    /// Adds the unknown producers of the leader's [`Self::deleted_batches`] after a truncation, which may have removed the
-    /// snapshots that had them. Does nothing unless this log is empty, and has the same start. Blocks on small fsyncs; rare.
+    /// Adds the unknown producers of the leader's [`Self::deleted_batches`] after a truncation, which may have removed
+    /// the snapshots that had them. Does nothing unless this log is empty, and has the same start. Blocks on small
+    /// fsyncs; rare.
     pub fn adopt_deleted_batches(&mut self, bytes: &[u8]) {
         self.checked(|log| {
             let is_empty = log.check_open().is_ok() && log.end_offset() == log.start;
@@ -401,7 +402,8 @@ impl Log {
 
     /// Removes the snapshots after `end` for good, before the high watermark is lowered to `end`. They lack the
     /// transactions that had ended below the old high watermark. If a power loss brought them back together with the
-    /// truncated records, those transactions would count as committed or aborted, although they may still end otherwise.
+    /// truncated records, those transactions would count as committed or aborted, although they may still end
+    /// otherwise.
     pub(super) fn forget_snapshots_after(&mut self, end: Offset) -> io::Result<()> {
         let Some(snapshots) = &mut self.producers.snapshots else { return Ok(()) };
         if snapshots.remove_after(&*self.disk, &self.dir, end)? {

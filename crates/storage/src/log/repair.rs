@@ -246,8 +246,8 @@ impl RepairJob {
         copy_range(old, 0, place.start, &*file, 0)?;
         let mut len = place.start + write_batches(&*file, place.start, batches)?;
         if end < place.end_offset {
-            // An invalid header stands for the offsets that are still corrupt. Without it, a scanner would take the next
-            // good batch for the corrupt one. Its base offset confirms the batch before it.
+            // An invalid header stands for the offsets that are still corrupt. Without it, a scanner would take the
+            // next good batch for the corrupt one. Its base offset confirms the batch before it.
             let mut invalid = end.get().to_be_bytes().to_vec();
             invalid.resize(HEADER_LEN, 0);
             file.write_at(len, &[IoSlice::new(&invalid)])?;

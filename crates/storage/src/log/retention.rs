@@ -86,8 +86,9 @@ impl Log {
         self.active.len > 0 && u64::try_from(age).is_ok_and(|age| age >= age_ms)
     }
 
-    /// Starts a new segment if the active one is older than `segment.ms`, or has waited long enough for compaction. Call
-    /// this regularly, so that the records of an idle partition expire too. Returns whether a new segment was started.
+    /// Starts a new segment if the active one is older than `segment.ms`, or has waited long enough for compaction.
+    /// Call this regularly, so that the records of an idle partition expire too. Returns whether a new segment was
+    /// started.
     pub fn roll_if_due(&mut self, now: TimestampMs) -> Result<bool, LogError> {
         self.checked(|log| {
             log.check_open()?;

@@ -241,7 +241,8 @@ impl Log {
         Some(BegunSync { sync: self.take_unsynced()?, before })
     }
 
-    /// The second half. `is_covered` says whether a sync of the file system has made the fsyncs needless, or has failed.
+    /// The second half. `is_covered` says whether a sync of the file system has made the fsyncs needless, or has
+    /// failed.
     pub(crate) fn end_sync_now(&mut self, begun: BegunSync, is_covered: io::Result<bool>) -> Result<(), LogError> {
         let BegunSync { sync, before } = begun;
         let result = is_covered.and_then(|is_covered| sync.run_blocking(is_covered));

@@ -41,9 +41,9 @@ pub enum PageCacheUse {
     EvictSynced,
 }
 
-/// Segments to be removed once the new log start offset is durable. They are numbered in order, so that a sync job removes
-/// only those that were added before it began. Jobs share the list with the log. So a log that is emptied can remove
-/// the files itself, and use their names again.
+/// Segments to be removed once the new log start offset is durable. They are numbered in order, so that a sync job
+/// removes only those that were added before it began. Jobs share the list with the log. So a log that is emptied can
+/// remove the files itself, and use their names again.
 #[derive(Clone, Default)]
 pub(super) struct PendingRemovals {
     segments: Arc<Mutex<VecDeque<PendingRemoval>>>,
@@ -89,9 +89,10 @@ impl PendingRemovals {
     }
 }
 
-/// Everything that is to be synced. [`Log::begin_sync`](super::Log::begin_sync) returns it. Run it outside the log's lock,
-/// and then pass it to [`Log::finish_sync`](super::Log::finish_sync) or [`Log::fail_sync`](super::Log::fail_sync). If a
-/// job is dropped instead, the log is never synced again, and nothing more becomes durable.
+/// Everything that is to be synced. [`Log::begin_sync`](super::Log::begin_sync) returns it. Run it outside the log's
+/// lock, and then pass it to [`Log::finish_sync`](super::Log::finish_sync) or
+/// [`Log::fail_sync`](super::Log::fail_sync). If a job is dropped instead, the log is never synced again, and nothing
+/// more becomes durable.
 pub struct SyncJob {
     pub(super) began: Instant,
     /// The log's end offset when the job began.

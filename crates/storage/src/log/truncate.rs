@@ -166,8 +166,8 @@ impl Log {
     /// offset move there together (T5). The move is durable, so that no crash brings the old records back. Blocks on
     /// small fsyncs; rare.
     ///
-    /// `deleted_batches` is another replica's [`Self::batches_before`] for `offset`, or empty. These producer states are
-    /// durable before the log moves, so after any crash a log that starts at `offset` has them (T30).
+    /// `deleted_batches` is another replica's [`Self::batches_before`] for `offset`, or empty. These producer states
+    /// are durable before the log moves, so after any crash a log that starts at `offset` has them (T30).
     ///
     /// Without disk space for the new files, or without two free file descriptors, the log is unchanged.
     pub fn restart_at(&mut self, offset: Offset, deleted_batches: &[u8]) -> Result<(), LogError> {
@@ -198,7 +198,8 @@ impl Log {
 
     /// Replaces all segments by `empty`, whose file still has a temporary name, and the producer states by `states`.
     ///
-    /// The directory has a segment at every moment, because recovery takes a log without one for one that has lost files.
+    /// The directory has a segment at every moment, because recovery takes a log without one for one that has lost
+    /// files.
     fn replace_segments(&mut self, empty: ActiveSegment, states: ProducerStates) -> io::Result<()> {
         let offset = empty.base();
         let state = Checkpoint {

@@ -1,13 +1,14 @@
 //! Passes what a leader remembers of deleted batches on to a replica that begins at the leader's log start (T30).
 //!
-//! **Example**: a producer's batch is stored at offset 0, and the response is lost. Retention deletes the batch. Then the
-//! partition moves to another broker, which begins at offset 1 and becomes the leader. It never had the batch, but must
-//! recognize the producer's retry.
+//! **Example**: a producer's batch is stored at offset 0, and the response is lost. Retention deletes the batch. Then
+//! the partition moves to another broker, which begins at offset 1 and becomes the leader. It never had the batch, but
+//! must recognize the producer's retry.
 //!
 //! The states are those as of the log start, so that the replica gets the leader's states by applying the log. They
 //! include transactional producers, and transactions that began before the log start and are still open.
 //!
-//! A batch that the log start cuts is passed on too. The replica stores only its rest, which has other sequence numbers.
+//! A batch that the log start cuts is passed on too. The replica stores only its rest, which has other sequence
+//! numbers.
 
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
@@ -17,12 +18,13 @@ use highwater_types::{LeaderEpoch, Offset};
 use super::snapshot::{decode, encode};
 use super::{PRODUCERS_MAX, PRODUCERS_SLACK, ProducerState, ProducerStates};
 
-/// The most producers that are passed on: as many as a log remembers. Each takes at most 199 bytes, and all less than 15 MB.
+/// The most producers that are passed on: as many as a log remembers. Each takes at most 199 bytes, and all less than
+/// 15 MB.
 const PRODUCERS_PASSED_MAX: usize = PRODUCERS_MAX + PRODUCERS_SLACK;
 
 impl ProducerState {
-    /// Returns the part of this state that follows from batches that begin before `start`. Returns `None` if none does, or if the
-    /// producer's epoch may be from a later batch.
+    /// Returns the part of this state that follows from batches that begin before `start`. Returns `None` if none does,
+    /// or if the producer's epoch may be from a later batch.
     fn before(&self, start: Offset) -> Option<Self> {
         let transaction_start = self.transaction_start.filter(|first| *first < start);
         let last_deleted = self.batches.iter().rev().map(|batch| batch.base_offset).find(|base| *base < start);
@@ -37,8 +39,8 @@ impl ProducerState {
             last_timestamp: self.last_timestamp,
             batches: self.batches.iter().copied().filter(|batch| batch.base_offset < start).collect(),
             transaction_start,
-            // The offset of an earlier marker is not known. But without one, the producer would not count as transactional,
-            // and its next batch would discard this state.
+            // The offset of an earlier marker is not known. But without one, the producer would not count as
+            // transactional, and its next batch would discard this state.
             last_marker: if has_later_marker { last_deleted } else { self.last_marker },
             last_write: self.last_write,
         })

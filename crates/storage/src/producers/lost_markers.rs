@@ -8,9 +8,9 @@
 //! - Any other transaction that has ended was committed. It gets a commit marker, unless the producer's next marker is
 //!   one. The states do not list these transactions, so the log has to be read.
 //!
-//! **Example**: offsets 20 to 22 are lost. Producer 7 has a record at 18, and its next marker is an abort at 31. The list
-//! of aborted transactions has one of producer 7 from 30 to 31. So the record at 18 was committed, by a marker that is
-//! lost. Offset 20 gets a commit marker for producer 7.
+//! **Example**: offsets 20 to 22 are lost. Producer 7 has a record at 18, and its next marker is an abort at 31. The
+//! list of aborted transactions has one of producer 7 from 30 to 31. So the record at 18 was committed, by a marker
+//! that is lost. Offset 20 gets a commit marker for producer 7.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,10 +38,11 @@ pub(crate) struct LostMarkers {
     markers: Markers,
     /// The transactions in doubt that `markers` or a later marker abort, with their first offsets.
     aborted_in_doubt: Vec<(ProducerId, Offset)>,
-    /// The producers with a transaction that is open before the range, and that no commit marker after it is known to end.
+    /// The producers with a transaction that is open before the range, and that no commit marker after it is known to
+    /// end.
     open: BTreeSet<ProducerId>,
-    /// The offset before which a producer's commit marker must lie. There begins its first transaction that reaches into
-    /// the range or beyond it, and is aborted, open or in doubt.
+    /// The offset before which a producer's commit marker must lie. There begins its first transaction that reaches
+    /// into the range or beyond it, and is aborted, open or in doubt.
     commit_before: BTreeMap<ProducerId, Offset>,
 }
 

@@ -2,8 +2,8 @@
 //! transactions are open.
 //!
 //! The state follows from the batches alone ([`ProducerStates::apply`]), so every replica has the same. Leaders and
-//! followers update it as they append. A truncation takes uncommitted batches out again ([`undo`]). Recovery rebuilds the
-//! state from a snapshot and the batches after it (T30). The rules are those of KIP-98, KIP-360 and KIP-890.
+//! followers update it as they append. A truncation takes uncommitted batches out again ([`undo`]). Recovery rebuilds
+//! the state from a snapshot and the batches after it (T30). The rules are those of KIP-98, KIP-360 and KIP-890.
 //!
 //! **Example: a marker raises the producer epoch.** Producer 7 has epoch 0, and writes offsets 10 and 11 in a
 //! transaction. The coordinator commits it with a marker at offset 12, which has epoch 1. From then on batches with
@@ -108,7 +108,8 @@ impl ProducerState {
         header.attributes.is_transactional() && !self.is_transactional()
     }
 
-    /// Remembers a batch that was appended. If it is the rest of the newest one, which the log start has cut, that one stays.
+    /// Remembers a batch that was appended. If it is the rest of the newest one, which the log start has cut, that one
+    /// stays.
     fn remember(&mut self, batch: StoredBatch) {
         let end_of = |batch: &StoredBatch| (batch.last_offset, batch.last_sequence);
         // After an unclean election, other batches can have the offsets of that rest.
@@ -400,8 +401,8 @@ impl ProducerStates {
         [open, ended].into_iter().flatten().min()
     }
 
-    /// Returns the first offset of the oldest open transaction. Leaves out those that have ended, also if their marker is
-    /// not committed yet.
+    /// Returns the first offset of the oldest open transaction. Leaves out those that have ended, also if their marker
+    /// is not committed yet.
     pub fn oldest_open(&self) -> Option<Offset> {
         self.open.first().copied()
     }

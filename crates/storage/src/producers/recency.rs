@@ -48,8 +48,8 @@ impl ProducerStates {
         self.current.0
     }
 
-    /// The first generation also applies to the states that exist already. They come from a snapshot or a new log, and may
-    /// be the most recent ones.
+    /// The first generation also applies to the states that exist already. They come from a snapshot or a new log, and
+    /// may be the most recent ones.
     pub(crate) fn set_generation(&mut self, generation: ProducerGeneration) {
         if self.generation() == ProducerGeneration::default() {
             self.producers.values_mut().for_each(|producer| producer.last_write = LastWrite(generation));

@@ -93,8 +93,8 @@ impl Snapshots {
     /// or a truncation can take later ones away, and that one is then the only one that knows of deleted batches. The
     /// newest one up to `active_base` stays too, so that no truncation in the active segment has to read earlier ones.
     ///
-    /// An intact snapshot at the same offset stays as it is. It may be the only one that knows of deleted batches, and a
-    /// crash while it is overwritten would destroy it.
+    /// An intact snapshot at the same offset stays as it is. It may be the only one that knows of deleted batches, and
+    /// a crash while it is overwritten would destroy it.
     pub(crate) fn write(
         &mut self,
         disk: &dyn Disk,

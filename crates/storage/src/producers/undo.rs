@@ -1,7 +1,7 @@
 //! Takes uncommitted batches out of the producer states again, so that a truncation reads nothing from the disk.
 //!
-//! **Example**: the high watermark is 100. Producer 7 writes offsets 100 to 104, and the list gets its state from before
-//! that. A truncation to 100 puts this state back. A high watermark of 105 drops the entry.
+//! **Example**: the high watermark is 100. Producer 7 writes offsets 100 to 104, and the list gets its state from
+//! before that. A truncation to 100 puts this state back. A high watermark of 105 drops the entry.
 
 use std::collections::VecDeque;
 
@@ -62,8 +62,8 @@ impl UndoList {
         self.entries.shrink_to_fit();
     }
 
-    /// Makes `states` what they were before the batch at `end`. Returns false, and changes nothing, if the list does not
-    /// go back so far.
+    /// Makes `states` what they were before the batch at `end`. Returns false, and changes nothing, if the list does
+    /// not go back so far.
     pub(crate) fn undo_from(&mut self, states: &mut ProducerStates, end: Offset) -> bool {
         if end < self.complete_from {
             return false;

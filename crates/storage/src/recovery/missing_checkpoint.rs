@@ -13,9 +13,9 @@ use crate::{index, segment};
 /// Opens the checkpoint of a log whose segments have the base offsets `bases`. Also returns its state, and whether the
 /// log has had one. Without one, all segments are scanned.
 ///
-/// The first segment does not tell the log start offset, because earlier ones may have been removed with the checkpoint.
-/// So their offsets count as synced and missing. They are corrupt until they are repaired, or the log start passes
-/// them.
+/// The first segment does not tell the log start offset, because earlier ones may have been removed with the
+/// checkpoint. So their offsets count as synced and missing. They are corrupt until they are repaired, or the log start
+/// passes them.
 ///
 /// The file is created before the first segment. So a log with segments and without the file has lost files, perhaps
 /// also its last segments. It is possibly truncated. So is a log with records and no valid slot after a clean shutdown:

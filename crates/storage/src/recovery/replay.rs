@@ -33,9 +33,10 @@ impl Replay {
 
     /// Returns whether an intact batch behind the replayed ones may have been written behind others.
     ///
-    /// Example: offsets 100 to 104 of epoch 3 are journaled and truncated, and offsets 100 to 109 of epoch 4 are appended.
-    /// A power loss leaves only 105 to 109 in the segment. If all records have the same size, they fit behind the replayed
-    /// ones, and no leader would notice the difference. They were never synced, or there would have been nothing to replay.
+    /// Example: offsets 100 to 104 of epoch 3 are journaled and truncated, and offsets 100 to 109 of epoch 4 are
+    /// appended. A power loss leaves only 105 to 109 in the segment. If all records have the same size, they fit behind
+    /// the replayed ones, and no leader would notice the difference. They were never synced, or there would have been
+    /// nothing to replay.
     pub(super) fn is_foreign(&self, header: &BatchHeader) -> bool {
         self.is_written && header.base_offset == self.run.end() && header.leader_epoch != self.run.last_epoch()
     }
@@ -80,7 +81,8 @@ impl Replay {
         Ok(slices.iter().map(|slice| slice.len() as u64).sum())
     }
 
-    /// Prepares the journaled batches for the sync after which the journal can be emptied. Returns whether there are any.
+    /// Prepares the journaled batches for the sync after which the journal can be emptied. Returns whether there are
+    /// any.
     ///
     /// They are written once more even if they were intact. The previous run may have ended with a failed fsync of this
     /// segment, after which the page cache has them, and no later fsync would write them (T44).

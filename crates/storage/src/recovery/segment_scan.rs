@@ -117,7 +117,8 @@ impl Recovery<'_> {
         Ok(ScannedSegment { segment, index, end: scanner.expected_offset(), len: scanner.position(), has_corrupt_tail })
     }
 
-    /// Moves the scanner from a fault to the next intact batch up to the offset `limit`. Returns false if there is none.
+    /// Moves the scanner from a fault to the next intact batch up to the offset `limit`. Returns false if there is
+    /// none.
     fn skip_corruption(
         &mut self,
         segment: &Segment,

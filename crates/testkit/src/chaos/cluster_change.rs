@@ -21,8 +21,8 @@ impl ClusterChange {
     /// Returns the move of a partition off its leader, and the move back. Returns `None` if no other broker is left for
     /// the partition.
     ///
-    /// A broker without a replica takes the leader's place. If there is none, the partition has one replica less until it
-    /// moves back. Example with three brokers: a partition with the replicas 1, 2 and 3, led by broker 2, moves to
+    /// A broker without a replica takes the leader's place. If there is none, the partition has one replica less until
+    /// it moves back. Example with three brokers: a partition with the replicas 1, 2 and 3, led by broker 2, moves to
     /// brokers 1 and 3. Broker 2 deletes its copy. It starts with an empty log when the partition moves back.
     pub fn move_off_leader(client: &Client, topic: &str, partition: u32, leader: BrokerId) -> Option<[Self; 2]> {
         let metadata = client.metadata();

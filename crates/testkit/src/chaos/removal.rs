@@ -1,7 +1,7 @@
 //! Removes a broker from the cluster during a round, and adds it again as a new one.
 //!
-//! A removal takes many seconds, during which other faults begin and end. So the driver calls [`Removal::advance`] again
-//! and again, and each call takes a few seconds at most.
+//! A removal takes many seconds, during which other faults begin and end. So the driver calls [`Removal::advance`]
+//! again and again, and each call takes a few seconds at most.
 
 use highwater_client::{Admin, AdminError, BrokerId, Client};
 use tokio::time::{Instant, timeout};
@@ -25,8 +25,8 @@ impl Removal {
         Self { broker, since: Instant::now(), was_unregistered: false }
     }
 
-    /// Takes the next step. Returns what the removal still waits for, or `None` once the broker is back and its share of
-    /// the replicas has begun to move. No other fault may have killed, paused or stopped the broker's process.
+    /// Takes the next step. Returns what the removal still waits for, or `None` once the broker is back and its share
+    /// of the replicas has begun to move. No other fault may have killed, paused or stopped the broker's process.
     pub async fn advance(
         &mut self,
         client: &Client,
@@ -63,8 +63,8 @@ async fn briefly<T>(requests: impl Future<Output = Result<T, AdminError>>) -> Re
     }
 }
 
-/// Drains the broker, and begins the moves that the cluster plans for its removal. Returns the number of partitions that
-/// still have a replica there.
+/// Drains the broker, and begins the moves that the cluster plans for its removal. Returns the number of partitions
+/// that still have a replica there.
 async fn move_replicas_away(admin: &Admin, broker: BrokerId) -> Result<usize, AdminError> {
     admin.set_broker_drained(broker, true).await?;
     let plan = admin.plan_removal(&[broker]).await?;

@@ -311,8 +311,8 @@ pub enum Event {
     Sought { reader: u32, partition: PartitionName, to: Option<Offset> },
     /// A reader asked for `offset`, and was told that the log has only the offsets from `start` to `end` (exclusive).
     OutOfRange { reader: u32, partition: PartitionName, offset: Offset, start: Offset, end: Offset },
-    /// A reader was given records from `offset` on, although it stated `leader_epoch` for the record before that offset,
-    /// which has a later one.
+    /// A reader was given records from `offset` on, although it stated `leader_epoch` for the record before that
+    /// offset, which has a later one.
     DivergenceMissed { partition: PartitionName, offset: Offset, leader_epoch: LeaderEpoch },
     /// A request failed. `what` says what was asked, and `why` is the error's text.
     Failed { what: String, why: String },
@@ -399,7 +399,8 @@ pub enum Event {
     WrongOnDisk { finding: DiskFinding, what: String },
     /// From now on, the wall clock of a broker or a controller is wrong, or right.
     NodeClock { node: String, is_wrong: bool },
-    /// From now on, the wall clock is wrong, or right, by which writers stamp the records of topics with [`Event::Keeps`].
+    /// From now on, the wall clock is wrong, or right, by which writers stamp the records of topics with
+    /// [`Event::Keeps`].
     WriterClock { is_wrong: bool },
     /// A fault begins or ends that can set the cluster's time back: a wrong clock, or late messages between nodes.
     ClusterTimeInDoubt,

@@ -16,7 +16,8 @@ pub struct QueueRules {
     pub is_ordered: bool,
     /// `share.isolation.level=read_committed`
     pub reads_committed: bool,
-    /// `share.auto.offset.reset=latest`. The first fetch precedes the first record, so the queue begins at offset 0 anyway.
+    /// `share.auto.offset.reset=latest`. The first fetch precedes the first record, so the queue begins at offset 0
+    /// anyway.
     pub starts_at_latest: bool,
     pub lock: Duration,
     pub delivery_limit: u16,
@@ -76,8 +77,8 @@ pub enum QueueEvent {
         delivery: DeliveryId,
         record: DeliveredRecord,
     },
-    /// The worker has decided. Its client may send the acknowledgement from now on. Without an [`Self::Outcome`], nobody
-    /// knows whether it took effect.
+    /// The worker has decided. Its client may send the acknowledgement from now on. Without an [`Self::Outcome`],
+    /// nobody knows whether it took effect.
     Decided {
         delivery: DeliveryId,
         decision: Decision,

@@ -1,7 +1,7 @@
 //! Tells from when on no broker may serve the records that a delete-records request has removed.
 //!
-//! Delete-records completes once every in-sync replica has deleted the records. A former leader outside the ISR takes no
-//! part in that. If it is cut off from the controllers, it does not know that it was replaced, and still responds to
+//! Delete-records completes once every in-sync replica has deleted the records. A former leader outside the ISR takes
+//! no part in that. If it is cut off from the controllers, it does not know that it was replaced, and still responds to
 //! clients with old metadata. So a deletion binds all brokers only once such former leaders are back in the ISR.
 //!
 //! A leader that is replaced *after* a deletion excuses nothing: it had deleted the records. An unclean election

@@ -1,17 +1,18 @@
 //! The losses that the injected faults excuse ([`Event::Destroyed`]), and their consequences.
 //!
-//! A loss has a partition and a time. An anomaly has an interval: from the oldest fact that the cluster must have forgotten,
-//! to the last observation that shows it. A loss excuses an anomaly only if it is in a partition on which the anomaly
-//! depends, and within that interval.
+//! A loss has a partition and a time. An anomaly has an interval: from the oldest fact that the cluster must have
+//! forgotten, to the last observation that shows it. A loss excuses an anomaly only if it is in a partition on which
+//! the anomaly depends, and within that interval.
 //!
-//! **Example**: partition 3 of `__consumer_offsets` loses records at 40 s. A group on that partition has confirmed a commit at
-//! 38 s, and lacks it at 45 s. That is excused. It is not excused for a group on partition 4, for a commit that is missing
-//! at 39 s already, or for a commit at 70 s.
+//! **Example**: partition 3 of `__consumer_offsets` loses records at 40 s. A group on that partition has confirmed a
+//! commit at 38 s, and lacks it at 45 s. That is excused. It is not excused for a group on partition 4, for a commit
+//! that is missing at 39 s already, or for a commit at 70 s.
 //!
-//! Some consequences do not end, so their interval begins with the history. A coordinator that has forgotten an epoch may give
-//! it out again, and a committed offset may stay beyond the end of a truncated log.
+//! Some consequences do not end, so their interval begins with the history. A coordinator that has forgotten an epoch
+//! may give it out again, and a committed offset may stay beyond the end of a truncated log.
 //!
-//! A wrong clock has an interval instead of a time. It excuses only a record, a back-off or a transaction that overlaps it.
+//! A wrong clock has an interval instead of a time. It excuses only a record, a back-off or a transaction that overlaps
+//! it.
 
 mod clocks;
 
@@ -97,8 +98,8 @@ impl<'a> Excuses<'a> {
         excuses
     }
 
-    /// Lets `excuse` cover nothing from now on, so that the checkers report what it has suppressed. Returns whether it has covered
-    /// anything so far.
+    /// Lets `excuse` cover nothing from now on, so that the checkers report what it has suppressed. Returns whether it
+    /// has covered anything so far.
     pub(super) fn withdraw(&mut self, excuse: Excuse) -> bool {
         self.withdrawn.insert(excuse);
         self.used.get_mut().contains(&excuse)
@@ -124,8 +125,8 @@ impl<'a> Excuses<'a> {
         self.grants(Excuse::BrokenTransaction, self.has_loss(written, time))
     }
 
-    /// Returns whether the coordinator of a transactional id may have lost records up to `seen_at`. `None`: the history does not
-    /// tell the id.
+    /// Returns whether the coordinator of a transactional id may have lost records up to `seen_at`. `None`: the history
+    /// does not tell the id.
     pub fn covers_transactional_id(&self, id: Option<&str>, seen_at: Duration) -> bool {
         self.grants(
             Excuse::BrokenTransaction,
@@ -138,8 +139,8 @@ impl<'a> Excuses<'a> {
         self.grants(Excuse::LostGroupState, self.has_loss(self.coordinator(OFFSETS_TOPIC, Some(group)), time))
     }
 
-    /// Returns whether the pipeline of `group` may skip or repeat a record of `input` in topic `to`. `time` begins when the
-    /// record was sent. Only a loss in the output spares the records that are sent after it.
+    /// Returns whether the pipeline of `group` may skip or repeat a record of `input` in topic `to`. `time` begins when
+    /// the record was sent. Only a loss in the output spares the records that are sent after it.
     pub fn covers_copy(&self, group: &str, input: Location<'_>, to: &str, time: Interval) -> bool {
         let lasting = [input, self.coordinator(OFFSETS_TOPIC, Some(group)), (TRANSACTIONS_TOPIC, None)];
         let until = *time.end();
@@ -150,11 +151,12 @@ impl<'a> Excuses<'a> {
         )
     }
 
-    /// Returns whether retention may have taken a record for older than it is. Its writer has stamped it within `stamped`, and it
-    /// is gone at `missed_at`.
+    /// Returns whether retention may have taken a record for older than it is. Its writer has stamped it within
+    /// `stamped`, and it is gone at `missed_at`.
     ///
-    /// A segment is as old as its greatest timestamp, so the wrong timestamps of other records excuse nothing. A wrong cluster
-    /// time counts until the record is gone: it decides what has expired, and the tier stamps each upload with it.
+    /// A segment is as old as its greatest timestamp, so the wrong timestamps of other records excuse nothing. A wrong
+    /// cluster time counts until the record is gone: it decides what has expired, and the tier stamps each upload with
+    /// it.
     pub fn covers_age(&self, stamped: Interval, missed_at: Duration) -> bool {
         let life = *stamped.start()..=missed_at.max(*stamped.end());
         self.grants(
@@ -163,14 +165,14 @@ impl<'a> Excuses<'a> {
         )
     }
 
-    /// Returns whether a queue may have ended a record's delay early. `time` lasts from before the delay began until the
-    /// delivery, because a record that was due once stays due.
+    /// Returns whether a queue may have ended a record's delay early. `time` lasts from before the delay began until
+    /// the delivery, because a record that was due once stays due.
     pub fn covers_delay(&self, time: Interval) -> bool {
         self.grants(Excuse::WrongTime, self.clocks.may_mislead_brokers(&time))
     }
 
-    /// Returns whether the transaction of a producer that fails at `failed_at` may have timed out early. A new coordinator
-    /// computes its age from the time that the previous one has stored, so both times count.
+    /// Returns whether the transaction of a producer that fails at `failed_at` may have timed out early. A new
+    /// coordinator computes its age from the time that the previous one has stored, so both times count.
     pub fn covers_transaction_timeout(&self, failed_at: Duration) -> bool {
         let open = failed_at.saturating_sub(TRANSACTION_TIMEOUT_MAX)..=failed_at;
         self.grants(Excuse::WrongTime, self.clocks.may_mislead_brokers(&open))

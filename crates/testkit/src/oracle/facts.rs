@@ -130,8 +130,8 @@ pub struct Facts<'a> {
     pub partitions: BTreeMap<&'a PartitionName, PartitionFacts>,
     /// The offsets at which readers found each record.
     pub stored: BTreeMap<RecordId, Vec<(&'a PartitionName, Offset)>>,
-    /// The offsets at which readers of committed records found each record, with the time of the first such read. Unlike
-    /// `stored`, this also has a record that took the offset of a lost one.
+    /// The offsets at which readers of committed records found each record, with the time of the first such read.
+    /// Unlike `stored`, this also has a record that took the offset of a lost one.
     pub committed: BTreeMap<RecordId, BTreeMap<(&'a PartitionName, Offset), Duration>>,
     pub transactions: BTreeMap<TransactionId, TransactionFacts<'a>>,
     pub copies: Vec<Copies<'a>>,
@@ -344,7 +344,8 @@ impl<'a> Facts<'a> {
             || self.location_of(id).is_some_and(is_hit)
     }
 
-    /// Returns whether brokers may have forgotten that they have stored a publisher's record, so that they store its retry.
+    /// Returns whether brokers may have forgotten that they have stored a publisher's record, so that they store its
+    /// retry.
     pub fn may_be_published_again(&self, id: RecordId, seen_at: Duration) -> bool {
         let Some(((_, group), outcome)) = self.publishers.get(&id.writer).zip(self.outcomes.get(&id)) else {
             return false;
@@ -353,8 +354,8 @@ impl<'a> Facts<'a> {
             || self.may_be_published_in_broken_transaction(id, seen_at)
     }
 
-    /// Returns whether, at `seen_at`, the coordinator of `group` may have forgotten what a client learned at `told_at`. The
-    /// response may have been under way during the loss, and a member acts on it until its next heartbeat.
+    /// Returns whether, at `seen_at`, the coordinator of `group` may have forgotten what a client learned at `told_at`.
+    /// The response may have been under way during the loss, and a member acts on it until its next heartbeat.
     pub fn may_have_lost_group(&self, group: &str, told_at: Duration, seen_at: Duration) -> bool {
         self.excuses.covers_group(group, told_at.saturating_sub(self.expectations.settle)..=seen_at)
     }

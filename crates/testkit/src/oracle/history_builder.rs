@@ -85,8 +85,8 @@ impl HistoryBuilder {
     pub fn writer_clock(self, is_wrong: bool) -> Self {
         self.event(Event::WriterClock { is_wrong })
     }
-    /// Takes four seconds. Two clocks of nodes are wrong from the second event to the third, so brokers may have a wrong time
-    /// until 28 s after the time of the next event.
+    /// Takes four seconds. Two clocks of nodes are wrong from the second event to the third, so brokers may have a
+    /// wrong time until 28 s after the time of the next event.
     pub fn two_clocks_were_wrong(self) -> Self {
         self.node_clock("a", true).node_clock("b", true).node_clock("a", false).node_clock("b", false)
     }

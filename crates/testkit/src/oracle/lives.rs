@@ -141,7 +141,8 @@ impl Splitter<'_> {
             | Event::Committed { partition, began, .. }
             | Event::Starts { partition, asked: began, .. }
             | Event::FoundByTime { partition, asked: began, .. } => self.locate(partition, *began, at),
-            // A reader of the whole partition has learned these offsets during its read, and others at any earlier time.
+            // A reader of the whole partition has learned these offsets during its read, and others at any earlier
+            // time.
             Event::OutOfRange { reader, partition, .. } => {
                 let began = self.whole_reads.get(&(*reader, &*partition)).copied().filter(|began| *began <= at);
                 self.locate(partition, began.unwrap_or_default(), at)

@@ -127,7 +127,8 @@ mod tests {
         assert_eq!(anomalies([moving(&[3, 1, 2]), ReplicaRoles { eligible: ids(&[2]), ..cancelled(&[1]) }]), []);
     }
 
-    /// The election has made broker 1 the only copy, and then a move has taken broker 3 away. Both appear as one change.
+    /// The election has made broker 1 the only copy, and then a move has taken broker 3 away. Both appear as one
+    /// change.
     #[test]
     fn only_a_new_unclean_election_explains_that_too_few_copies_are_left() {
         let before = || roles(&[3, 1, 2], &[3, 1]);

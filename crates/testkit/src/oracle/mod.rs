@@ -4,8 +4,8 @@
 //! them.
 //! [`Excuses`] are the losses that the injected faults allow, and [`disks`] judges the disks of a simulation.
 //!
-//! The oracle shares only ids, offsets, the format of batches and the hash of keys with the product's code. It reports only what is
-//! certainly wrong. If the outcome of a request is unknown, every possible outcome is allowed.
+//! The oracle shares only ids, offsets, the format of batches and the hash of keys with the product's code. It reports
+//! only what is certainly wrong. If the outcome of a request is unknown, every possible outcome is allowed.
 
 mod deletions;
 pub mod disks;
@@ -119,8 +119,8 @@ pub fn check(events: &[Timed], expectations: &Expectations) -> Report {
     report
 }
 
-/// Withdraws one excuse after the other, and counts the violations that appear with each. `reported` is their number with
-/// all excuses.
+/// Withdraws one excuse after the other, and counts the violations that appear with each. `reported` is their number
+/// with all excuses.
 fn count_suppressed(facts: &mut Facts<'_>, mut reported: usize) -> Suppressed {
     let mut suppressed = Suppressed::default();
     for excuse in excuses::OF_HISTORY.iter().rev() {

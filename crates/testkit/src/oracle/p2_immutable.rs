@@ -133,15 +133,16 @@ impl<'a> Readers<'a> {
     }
 }
 
-/// Returns whether `reader` continues at the log end offset once its position is deleted, and so skips existing records.
+/// Returns whether `reader` continues at the log end offset once its position is deleted, and so skips existing
+/// records.
 fn resets_to_latest(facts: &Facts<'_>, reader: u32) -> bool {
     facts.events.iter().any(|timed| {
         matches!(&timed.event, Event::GroupStops(group) if group.starts_at_latest && group.readers.contains(&reader))
     })
 }
 
-/// Returns whether `reader` reads committed records, and a marker may be lost in this time. Its transaction may then end
-/// differently.
+/// Returns whether `reader` reads committed records, and a marker may be lost in this time. Its transaction may then
+/// end differently.
 fn may_lack_marker(
     facts: &Facts<'_>,
     partition: &PartitionName,

@@ -4,8 +4,8 @@
 //! Example: a consumer has read up to offset 20, and a new leader claims not to know the epoch of that position. With
 //! `auto.offset.reset=latest` the consumer continues at offset 70. It skips 50 records that are in the log.
 //!
-//! This checker also finds a delete-records that a compacted topic has carried out, and a diverged position that a leader
-//! has accepted.
+//! This checker also finds a delete-records that a compacted topic has carried out, and a diverged position that a
+//! leader has accepted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,8 +63,8 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     }
 }
 
-/// When the record was sent that has brought `reader` to `position`, according to the `earlier` events. Zero if the reader got
-/// there in another way: such a position may be of any age.
+/// When the record was sent that has brought `reader` to `position`, according to the `earlier` events. Zero if the
+/// reader got there in another way: such a position may be of any age.
 fn position_since(
     facts: &Facts<'_>,
     earlier: &[Timed],

@@ -31,8 +31,8 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Stock clients keep and commit their positions by the topic's name. So with any broker, they may skip or repeat records
-/// of a topic that is created again.
+/// Stock clients keep and commit their positions by the topic's name. So with any broker, they may skip or repeat
+/// records of a topic that is created again.
 fn keeps_offsets_of_deleted_topic(facts: &Facts<'_>, copies: &Copies<'_>) -> bool {
     let events = || facts.events.iter().map(|timed| &timed.event);
     events().any(|event| matches!(event, Event::TopicDeleted { topic } if topic == copies.from))

@@ -117,8 +117,8 @@ impl<'a> Groups<'a> {
     }
 }
 
-/// Returns whether a loss up to `seen_at` has made a committed offset meaningless, which was confirmed at `reported`. The
-/// coordinator may have lost the commit, or the log the records before that offset.
+/// Returns whether a loss up to `seen_at` has made a committed offset meaningless, which was confirmed at `reported`.
+/// The coordinator may have lost the commit, or the log the records before that offset.
 fn may_be_outdated(
     facts: &Facts<'_>,
     (group, partition): PartitionOfGroup<'_>,
@@ -181,7 +181,8 @@ impl Partition {
         let is_excused = |seen_at| may_be_outdated(facts, (group, partition), (before, reported), seen_at);
         if before > offset && reported < began && !is_excused(at) {
             let what = format!(
-                "group {group} had committed {partition}@{before} at {reported:?}, and member {member} {offset} after it"
+                "group {group} had committed {partition}@{before} at {reported:?}, and member {member} {offset} after \
+                 it"
             );
             violations.push(Violation::new(Anomaly::CommitWentBack, at, what));
         }

@@ -1,10 +1,12 @@
 //! P5, every record is processed: when a group stops, its members were given every acknowledged record that nobody has
 //! asked to delete.
 //!
-//! A loss lets a group skip only records of the same partition, up to the positions that it can have had before the loss.
+//! A loss lets a group skip only records of the same partition, up to the positions that it can have had before the
+//! loss.
 //!
-//! **Example**: readers were given offsets 0 to 99, and the partition then loses its records from offset 60 on. The group may
-//! have committed offset 100 without a leader epoch, and so skip the new records 60 to 99. It must be given offset 100.
+//! **Example**: readers were given offsets 0 to 99, and the partition then loses its records from offset 60 on. The
+//! group may have committed offset 100 without a leader epoch, and so skip the new records 60 to 99. It must be given
+//! offset 100.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,7 +55,8 @@ fn find_unread<'a>(
         match &timed.event {
             Event::Read { reader, id: Some(id), .. } if readers.contains(reader) => _ = unread.remove(id),
             Event::Sought { reader, partition, .. } if readers.contains(reader) => _ = assigned.insert(partition),
-            // Such a group begins with the first assignment of a partition. It skips to the end again if records are deleted.
+            // Such a group begins with the first assignment of a partition. It skips to the end again if records are
+            // deleted.
             Event::Sent { id, .. }
                 if *starts_at_latest && unread.get(id).is_some_and(|record| !assigned.contains(record.partition)) =>
             {

@@ -8,8 +8,8 @@ use super::Suppressed;
 use super::facts::Facts;
 use crate::history::{Event, PartitionName, QueueEvent, ReportedResult};
 
-/// A guarantee of `docs/concepts/guarantees.md`; or liveness, which means that everything works again after the last fault; or
-/// the rules of the committed metadata, on which the guarantees rest.
+/// A guarantee of `docs/concepts/guarantees.md`; or liveness, which means that everything works again after the last
+/// fault; or the rules of the committed metadata, on which the guarantees rest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Promise {
     P1Durable,

@@ -55,8 +55,8 @@ impl Comparison<'_> {
         let are_new = acknowledged.first() >= Some(&Some(*restored_end)) && acknowledged.is_sorted_by(|a, b| a < b);
         (restored_end < flushed || !are_new).then(|| {
             format!(
-                "it was then flushed up to {flushed}, deleted, and restored up to {restored_end}, and its producer's next \
-                 records were acknowledged at {acknowledged:?}"
+                "it was then flushed up to {flushed}, deleted, and restored up to {restored_end}, and its producer's \
+                 next records were acknowledged at {acknowledged:?}"
             )
         })
     }
@@ -124,8 +124,8 @@ impl Comparison<'_> {
         })
     }
 
-    /// Returns whether the partition has the dead letters of a queue that may be given aborted records. A dead letter is
-    /// a copy that belongs to no transaction.
+    /// Returns whether the partition has the dead letters of a queue that may be given aborted records. A dead letter
+    /// is a copy that belongs to no transaction.
     fn may_copy_aborted_records(&self) -> bool {
         self.facts.events.iter().any(|timed| {
             let Event::Queue { what, .. } = &timed.event else { return false };

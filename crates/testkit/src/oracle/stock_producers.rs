@@ -11,8 +11,8 @@ use super::p1_durable::decisive_read;
 use super::{Anomaly, Violation};
 use crate::history::{AckedBy, Event, PartitionName, RecordId, Removal};
 
-/// The correct responses once a topic is deleted or access is denied. The last one rejects a commit for a deleted topic whose
-/// name another topic has now.
+/// The correct responses once a topic is deleted or access is denied. The last one rejects a commit for a deleted topic
+/// whose name another topic has now.
 const CAUSED_BY_ADMINISTRATORS: [ResponseError; 3] = [
     ResponseError::UnknownTopicOrPartition,
     ResponseError::TopicAuthorizationFailed,

@@ -136,8 +136,8 @@ impl Publisher {
         false
     }
 
-    /// Sends one request with Publish, or several with PublishStream. Returns the first error, whose outcome is unknown if
-    /// that of any request is.
+    /// Sends one request with Publish, or several with PublishStream. Returns the first error, whose outcome is unknown
+    /// if that of any request is.
     async fn call(&self, host: &str, port: u16, pending: &mut Pending) -> Result<(), v1::Error> {
         let mut client = RecordsClient::new(channel(&self.net, host, port));
         let requests: Vec<_> = pending.values().cloned().collect();

@@ -118,8 +118,8 @@ pub async fn run_member(
                     Err(error) => recorder.history.fail_client(&format!("member {number} can't go back: {error}")),
                 }
             }
-            // The error is fatal, as in Kafka, and the application starts a new consumer. The oracle decides whether it was
-            // allowed.
+            // The error is fatal, as in Kafka, and the application starts a new consumer. The oracle decides whether it
+            // was allowed.
             Err(error) if error.code() == ErrorCode::FencedInstanceId => {
                 recorder.history.record(Event::InstanceFenced { group: Arc::clone(&recorder.group), member: number });
                 let _ = consumer.close().await;

@@ -128,14 +128,16 @@ pub async fn create(client: &Client, topic: NewTopic, patience: Duration) -> Res
     retry(patience, || admin.create_topic(topic.clone())).await.map(drop)
 }
 
-/// Returns whether a client of `topic` may get this error because an administrator has deleted the topic or denied access.
+/// Returns whether a client of `topic` may get this error because an administrator has deleted the topic or denied
+/// access.
 pub fn is_caused_by_administrator(history: &History, topic: &str, code: ErrorCode) -> bool {
     use ErrorCode as E;
     matches!(code, E::UnknownTopic | E::UnknownTopicId | E::UnknownPartition | E::TopicNotAuthorized)
         && history.was_withdrawn(topic)
 }
 
-/// Awaits `future`, and with this chance sets a deadline of a few round trips. Returns `None` if the future was dropped.
+/// Awaits `future`, and with this chance sets a deadline of a few round trips. Returns `None` if the future was
+/// dropped.
 pub async fn maybe_cancel<T>(rng: &Rng, percent: u64, future: impl Future<Output = T>) -> Option<T> {
     if rng.chance(percent) {
         timeout(rng.millis(0..rng.pick(&[3, 20, 100])), future).await.ok()

@@ -218,8 +218,9 @@ pub fn not_copied(events: &[Timed], from: &str, to: &str) -> BTreeSet<RecordId> 
     without_copy(&split_lives(events), from, to).into_keys().collect()
 }
 
-/// Like [`not_copied`], for a history with losses. After a loss that a record depends on, its copy may be missing, and the
-/// oracle judges that. The record's partition must then be among those in which the pipeline's `group` has [`caught_up`].
+/// Like [`not_copied`], for a history with losses. After a loss that a record depends on, its copy may be missing, and
+/// the oracle judges that. The record's partition must then be among those in which the pipeline's `group` has
+/// [`caught_up`].
 pub fn not_processed(
     events: &[Timed],
     group: &str,

@@ -51,7 +51,8 @@ pub struct TransactionLoad {
     pub held: Option<Duration>,
     /// True if each record has a key that no other has, as a compacted topic needs it.
     pub has_keys: bool,
-    /// If set, this generator decides where the writer drops a transaction or one of its futures, as `?` and `timeout` do.
+    /// If set, this generator decides where the writer drops a transaction or one of its futures, as `?` and `timeout`
+    /// do.
     pub cancellations: Option<Arc<Rng>>,
 }
 

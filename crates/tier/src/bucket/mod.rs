@@ -23,8 +23,8 @@ use bytes::Bytes;
 /// A store of objects, each with a key such as `a/b/c`.
 ///
 /// An object appears completely or not at all. Once a write has succeeded, the object is durable, and all later reads
-/// and listings see it. A write that has failed may have taken effect, or may still do so. A call that makes no progress
-/// times out.
+/// and listings see it. A write that has failed may have taken effect, or may still do so. A call that makes no
+/// progress times out.
 #[async_trait]
 pub trait Bucket: Send + Sync + 'static {
     /// Writes an object that consists of `chunks`, with one request.

@@ -14,8 +14,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// A body is passed on in pieces of this size, so that its progress shows.
 const PIECE_BYTES: usize = 64 << 10;
-/// Sockets and proxies buffer megabytes, whose way to the store can't be observed. So a request gets one more timeout for
-/// each of these amounts that it has sent.
+/// Sockets and proxies buffer megabytes, whose way to the store can't be observed. So a request gets one more timeout
+/// for each of these amounts that it has sent.
 const BUFFERED_BYTES_PER_TIMEOUT: usize = 2 << 20;
 const EXTRA_TIMEOUTS_MAX: usize = 3;
 /// The retries of one call after a connection has failed. A store that is down is reported soon.

@@ -13,15 +13,16 @@ use tower::Service as _;
 
 use super::http::{Connector, root_cause};
 
-/// A network whose connections are tunnels through a proxy, except those to the hosts in `NO_PROXY`. TLS goes on top of it.
+/// A network whose connections are tunnels through a proxy, except those to the hosts in `NO_PROXY`. TLS goes on top of
+/// it.
 pub struct ProxyNet {
     direct: Arc<dyn Net>,
     proxies: Matcher,
 }
 
 impl ProxyNet {
-    /// Takes the proxy from the environment `variables`, as curl does. Without one, all connections are direct. Fails unless
-    /// the proxy has the form `[http://][USER:PASSWORD@]HOST[:PORT]`.
+    /// Takes the proxy from the environment `variables`, as curl does. Without one, all connections are direct. Fails
+    /// unless the proxy has the form `[http://][USER:PASSWORD@]HOST[:PORT]`.
     pub fn new(direct: Arc<dyn Net>, variables: &[(String, String)]) -> Result<Self, String> {
         let variable = |names: [&str; 2]| {
             let find = |name| variables.iter().find(|(found, value)| found == name && !value.is_empty());

@@ -23,8 +23,8 @@ use super::http::Connector;
 use super::progress::Progress;
 use super::{Bucket, BucketError, BucketErrorKind, BucketUrl, InvalidBucket, Listed, Operation, StoreApi, Upload};
 
-/// The retries within one call, after responses such as `503 Slow Down`. A restore needs thousands of calls. If the store
-/// rejects half of all requests, one call in two million fails.
+/// The retries within one call, after responses such as `503 Slow Down`. A restore needs thousands of calls. If the
+/// store rejects half of all requests, one call in two million fails.
 const RETRIES: usize = 20;
 /// A retry repeats the request's signature, which S3 accepts for 15 minutes.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(600);
@@ -194,8 +194,8 @@ impl Calls {
         Err(self.error(operation, key, kind, message))
     }
 
-    /// Fails if the bucket's directory is gone or is another one, as after an unmount. A write would create it on the local
-    /// disk, and a listing would be empty.
+    /// Fails if the bucket's directory is gone or is another one, as after an unmount. A write would create it on the
+    /// local disk, and a listing would be empty.
     async fn check_root(&self) -> object_store::Result<()> {
         let Some((path, inode)) = &self.root else { return Ok(()) };
         if tokio::fs::metadata(path).await.is_ok_and(|found| found.ino() == *inode) {

@@ -4,7 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// The place of a bucket: `s3://BUCKET`, `s3://BUCKET/PREFIX`, the same with `gs://` or `az://`, or `file:///DIRECTORY`.
+/// The place of a bucket: `s3://BUCKET`, `s3://BUCKET/PREFIX`, the same with `gs://` or `az://`, or
+/// `file:///DIRECTORY`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BucketUrl {
     /// `prefix` may be empty, and has no slash at either end.

@@ -175,7 +175,8 @@ impl Footer {
         self.fields.uploaded_at
     }
 
-    /// Returns whether the object has records that were uploaded again after a loss. Earlier catalogs name other objects for them.
+    /// Returns whether the object has records that were uploaded again after a loss. Earlier catalogs name other
+    /// objects for them.
     pub fn is_replacement(&self) -> bool {
         self.fields.is_replacement
     }

@@ -6,8 +6,8 @@
 //! **Example**, with 3 instead of 32: the footer of object 9 lists `1-3, 4-6, 7, 8`, and that of object 10 lists `1-9`.
 //! A search for a record of object 5 reads the footers of the objects 10, 9, 6 and 5.
 //!
-//! Objects expire oldest first. So the object that an entry names exists as long as any other of its run. Expired objects
-//! stay in the list, so that a restore finds them again once they are undeleted.
+//! Objects expire oldest first. So the object that an entry names exists as long as any other of its run. Expired
+//! objects stay in the list, so that a restore finds them again once they are undeleted.
 
 use highwater_types::{Offset, TimestampMs};
 use serde::{Deserialize, Serialize};
@@ -32,8 +32,8 @@ pub(crate) struct Run {
 impl Run {
     /// Returns the time from which retention counts for a single object, and an upper bound of that time for several.
     ///
-    /// The greatest timestamp counts once it is in the past, as in the log. So an upload during which the cluster's time
-    /// was a month behind does not make new records a month old.
+    /// The greatest timestamp counts once it is in the past, as in the log. So an upload during which the cluster's
+    /// time was a month behind does not make new records a month old.
     pub fn retained_from(&self, now: TimestampMs) -> TimestampMs {
         if self.level == 0 && self.max_timestamp > now {
             return self.written_at;

@@ -66,8 +66,8 @@ pub struct ObjectWriter {
 impl ObjectWriter {
     /// Begins the object after `previous`, which is the footer of the tier's newest object.
     ///
-    /// The object must begin where `previous` ends. If the tier's start has passed that end, or if there is no object yet,
-    /// it must begin at or before the tier's start.
+    /// The object must begin where `previous` ends. If the tier's start has passed that end, or if there is no object
+    /// yet, it must begin at or before the tier's start.
     pub fn begin(bucket: Arc<dyn Bucket>, plan: ObjectPlan, previous: Option<&Footer>) -> Result<Self, UploadError> {
         let ObjectPlan { key, topic, start, tier_start, uploaded_at } = plan;
         let adjacent = previous.filter(|previous| previous.end() == start);

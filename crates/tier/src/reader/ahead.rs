@@ -10,8 +10,8 @@ use super::{Tier, TierReader};
 use crate::object::{BlockEntry, TAIL_BYTES};
 use crate::{Footer, ObjectKey, ObjectRef};
 
-/// The blocks that are loaded ahead in one object. With blocks of 1 MiB and a store that responds after 30 ms, this allows
-/// 280 MB/s.
+/// The blocks that are loaded ahead in one object. With blocks of 1 MiB and a store that responds after 30 ms, this
+/// allows 280 MB/s.
 const BLOCKS_AHEAD: usize = 8;
 /// The limits for later objects. A quiet partition has tiny objects, each of which takes two requests.
 const OBJECTS_AHEAD: usize = 32;

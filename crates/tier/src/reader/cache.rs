@@ -1,6 +1,7 @@
 //! A cache of what is read from the bucket, with a limit on its memory that includes the reads in flight.
 //!
-//! A read runs in a task of its own. So one that outlasts a consumer's fetch goes on, and serves the next fetch (KIP-1018).
+//! A read runs in a task of its own. So one that outlasts a consumer's fetch goes on, and serves the next fetch
+//! (KIP-1018).
 //!
 //! A new entry evicts only entries of a lower [`Priority`], and otherwise waits. So with more readers than memory, the
 //! readers take turns. With plain LRU, each would evict the blocks of the others before they are used.
@@ -72,8 +73,9 @@ pub(super) struct Cache<K, V> {
     released: Notify,
 }
 
-/// Ends [`Priority::Awaited`] when a reader has got the value, or has given up. A fetch gives up immediately if a footer is not
-/// in the cache. If that footer stayed awaited, it could keep out those that lead to it, for [`IDLE_MAX`].
+/// Ends [`Priority::Awaited`] when a reader has got the value, or has given up. A fetch gives up immediately if a
+/// footer is not in the cache. If that footer stayed awaited, it could keep out those that lead to it, for
+/// [`IDLE_MAX`].
 struct Asked<'a, K: Ord, V> {
     cache: &'a Cache<K, V>,
     key: &'a K,

@@ -92,8 +92,8 @@ impl TierReader {
         Ok((footer, index))
     }
 
-    /// Returns batches of one block, from the one that has `offset`. They have at most `bytes_max`, unless the first one
-    /// alone has more. The future is ready immediately if the cache has the block, and the footers that lead to it.
+    /// Returns batches of one block, from the one that has `offset`. They have at most `bytes_max`, unless the first
+    /// one alone has more. The future is ready immediately if the cache has the block, and the footers that lead to it.
     pub async fn read(&self, tier: &Tier, offset: Offset, bytes_max: usize) -> Result<TierRecords, TierError> {
         self.read_in(tier, &self.find_block(tier, offset).await?.0, offset, bytes_max).await
     }
@@ -134,8 +134,8 @@ impl TierReader {
         })
     }
 
-    /// Returns the first batch that ends after `from` and after the tier's start, and whose greatest timestamp is at least
-    /// `timestamp`. Timestamps need not be in order.
+    /// Returns the first batch that ends after `from` and after the tier's start, and whose greatest timestamp is at
+    /// least `timestamp`. Timestamps need not be in order.
     pub async fn first_batch_since(
         &self,
         tier: &Tier,
@@ -188,7 +188,8 @@ impl TierReader {
         Ok(self.find_object(tier, first_kept).await?.map_or(tier.end(), |footer| footer.start()).max(tier.start))
     }
 
-    /// Returns the object that has `offset`, which must lie in the tier. Reads only the footers that lead to the object.
+    /// Returns the object that has `offset`, which must lie in the tier. Reads only the footers that lead to the
+    /// object.
     pub async fn object_at(&self, tier: &Tier, offset: Offset) -> Result<ObjectRef, TierError> {
         let mut object = tier.newest.clone();
         loop {

@@ -36,8 +36,8 @@ async fn two_readers_of_one_partition_load_each_block_once_and_ahead() {
     assert!(began.elapsed() <= latency * 13, "the footer, one block, and then eight at a time");
 }
 
-/// A consumer fetches all its partitions in one request, and gives up after 500 ms. The store needs longer for each request, and
-/// the cache has memory for a third of the partitions.
+/// A consumer fetches all its partitions in one request, and gives up after 500 ms. The store needs longer for each
+/// request, and the cache has memory for a third of the partitions.
 #[tokio::test(start_paused = true)]
 async fn a_slow_store_and_a_small_cache_starve_no_partition() {
     let (bucket, partitions) = partitions(42, 12, Duration::from_millis(1_200)).await;

@@ -120,7 +120,9 @@ async fn an_intact_object_under_another_key_is_rejected() {
 proptest! {
     /// A forged footer must cause no panic and no endless search. A CRC does not keep out a writer to the bucket.
     #[test]
-    fn a_forged_footer_does_no_harm(changes in prop::collection::vec((any::<prop::sample::Index>(), b'0'..=b'9'), 1..4)) {
+    fn a_forged_footer_does_no_harm(
+        changes in prop::collection::vec((any::<prop::sample::Index>(), b'0'..=b'9'), 1..4)
+    ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let (bucket, partition, key, object) = three_objects().await;

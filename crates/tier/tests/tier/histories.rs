@@ -1,4 +1,5 @@
-//! Random histories of uploads, elections, retention and faults. All results are compared with those from the whole log.
+//! Random histories of uploads, elections, retention and faults. All results are compared with those from the whole
+//! log.
 
 use highwater_tier::*;
 use highwater_types::{Offset, ProducerId, TimestampMs};
@@ -26,7 +27,9 @@ fn step() -> impl Strategy<Value = Step> {
     let timestamp = prop_oneof![30 => 0..100_i64, 1 => 100..1_000_i64];
     let upload = (prop::collection::vec((timestamp, 1..4_usize), 1..5), 1..4_usize, prop::bool::weighted(0.9));
     prop_oneof![
-        40 => upload.prop_map(|(batches, batches_per_block, is_committed)| Step::Upload { batches, batches_per_block, is_committed }),
+        40 => upload.prop_map(
+            |(batches, batches_per_block, is_committed)| Step::Upload { batches, batches_per_block, is_committed }
+        ),
         3 => (0..30_i64).prop_map(Step::Abort),
         2 => Just(Step::Elect),
         2 => (1..40_i64).prop_map(Step::Expire),
@@ -143,7 +146,8 @@ proptest! {
 
     #[test]
     fn a_tier_agrees_with_its_log(steps in prop::collection::vec(step(), 0..130)) {
-        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(run(steps));
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap()
+            .block_on(run(steps));
     }
 }
 

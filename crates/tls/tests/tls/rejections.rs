@@ -208,7 +208,8 @@ async fn tls_to_a_plaintext_port_is_rejected() {
         errors,
         [
             format!(
-                "localhost:{port} closed the connection when TLS began; it does not speak TLS, or has too many connections"
+                "localhost:{port} closed the connection when TLS began; it does not speak TLS, or has too many \
+                 connections"
             ),
             format!("localhost:{port} does not speak TLS"),
         ]

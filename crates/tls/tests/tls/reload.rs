@@ -35,7 +35,8 @@ async fn certificates_are_renewed_while_connections_are_open() {
     ping(&mut old).await.unwrap();
 }
 
-/// The order of a change of the CA: all nodes trust both, then all get new certificates, then all trust the new one only.
+/// The order of a change of the CA: all nodes trust both, then all get new certificates, then all trust the new one
+/// only.
 #[tokio::test]
 async fn the_ca_is_replaced_without_a_moment_in_which_nodes_reject_each_other() {
     let old = Ca::new();

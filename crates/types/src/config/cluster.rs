@@ -1,4 +1,5 @@
-//! The configs of a whole cluster, which change without a restart. They have the names of Kafka's broker configs (KIP-226).
+//! The configs of a whole cluster, which change without a restart. They have the names of Kafka's broker configs
+//! (KIP-226).
 
 use std::collections::BTreeMap;
 

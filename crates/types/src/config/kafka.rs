@@ -1,8 +1,8 @@
 //! Topic configs under the names and values that Kafka's tools use, and how Highwater treats each one.
 //!
-//! A config that Highwater has, under the same or another name, is honoured. One that only tunes Kafka's implementation is
-//! noted: it is stored and returned, so that tools see no drift, and has no effect. A value that promises what Highwater
-//! does not do is rejected.
+//! A config that Highwater has, under the same or another name, is honoured. One that only tunes Kafka's implementation
+//! is noted: it is stored and returned, so that tools see no drift, and has no effect. A value that promises what
+//! Highwater does not do is rejected.
 
 use std::collections::BTreeMap;
 
@@ -36,8 +36,8 @@ impl ConfigType {
 pub enum ConfigSupport {
     /// The config sets Highwater's own config `key`. `values` says how its values are translated.
     Honoured { key: &'static str, values: ValueTranslation },
-    /// The value is stored, and has no effect. `why` is told to a client that reads the config. A config without a `default`
-    /// was removed in Kafka 4, and is listed only while it is set.
+    /// The value is stored, and has no effect. `why` is told to a client that reads the config. A config without a
+    /// `default` was removed in Kafka 4, and is listed only while it is set.
     Noted { default: Option<&'static str>, why: &'static str },
 }
 
@@ -190,7 +190,8 @@ pub fn kafka_topic_config(key: &str) -> Result<&'static KafkaConfigInfo, KafkaCo
     found.ok_or_else(|| KafkaConfigError::UnknownKey { key: key.to_owned() })
 }
 
-/// Translates the configs that a client of either protocol sets into Highwater's own keys and values, and checks them all.
+/// Translates the configs that a client of either protocol sets into Highwater's own keys and values, and checks them
+/// all.
 pub fn topic_configs_from_kafka<'a>(
     set: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<BTreeMap<String, String>, KafkaConfigError> {
@@ -300,7 +301,8 @@ pub fn describe_topic_configs(overrides: &BTreeMap<String, String>) -> Vec<Descr
                 key: info.key,
                 value: values.to_kafka(set.map_or(default, String::as_str)),
                 default: values.to_kafka(default),
-                // A tool would see drift if both names of this config were set, so ours counts only for what Kafka's lacks.
+                // A tool would see drift if both names of this config were set, so ours counts only for what Kafka's
+                // lacks.
                 overridden: set.is_some_and(|value| info.key != "unclean.leader.election" || value == "balanced"),
                 config_type: info.config_type,
                 documentation,

@@ -40,8 +40,8 @@ pub mod dead_letter {
     /// Present, with the value `true`, if the dead letter has the key, value and headers of the original record.
     pub const IS_COPY: &str = "highwater-record-copied";
 
-    /// Returns the usual name of a queue's dead-letter topic. A byte that a topic name can't have is written in hexadecimal,
-    /// so `a/b` has `dlq.a-2fb`, and `a:b` has `dlq.a-3ab`.
+    /// Returns the usual name of a queue's dead-letter topic. A byte that a topic name can't have is written in
+    /// hexadecimal, so `a/b` has `dlq.a-2fb`, and `a:b` has `dlq.a-3ab`.
     pub fn default_topic(queue: &str) -> String {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         let mut name = TOPIC_PREFIX.to_owned();

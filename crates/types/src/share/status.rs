@@ -6,8 +6,8 @@ use crate::{Offset, TimestampMs};
 
 /// The state of one share group in one partition, at one moment.
 ///
-/// The *window* has the unfinished records below `read_offset`. Each of them counts in exactly one of `ready`, `locked`,
-/// `delayed`, `blocked` and `dead_letters_pending`.
+/// The *window* has the unfinished records below `read_offset`. Each of them counts in exactly one of `ready`,
+/// `locked`, `delayed`, `blocked` and `dead_letters_pending`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueStatus {

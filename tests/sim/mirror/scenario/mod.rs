@@ -1,4 +1,5 @@
-//! The operator's part of a run: it creates the topics and the mirror, moves the applications, and brings about the ending.
+//! The operator's part of a run: it creates the topics and the mirror, moves the applications, and brings about the
+//! ending.
 //!
 //! A step that does not succeed within [`PATIENCE`] is a violation of liveness, and ends the run.
 
@@ -150,7 +151,8 @@ impl Scenario {
         self.verify(&PARTITIONS).await
     }
 
-    /// Repeats the command until all topics are promoted. Some attempts meet a target that is behind, or lose their manager.
+    /// Repeats the command until all topics are promoted. Some attempts meet a target that is behind, or lose their
+    /// manager.
     async fn cut_over(&self) -> Fallible<()> {
         let Clusters { source, target } = &*self.clusters;
         if self.rng.chance(60) {
@@ -207,7 +209,8 @@ impl Scenario {
         self.compare(&PARTITIONS, &[ReadUncommitted, ReadCommitted], Extent::FailedOver).await
     }
 
-    /// Restarts the first member at the target, where it has to wait while the other one has all partitions at the source.
+    /// Restarts the first member at the target, where it has to wait while the other one has all partitions at the
+    /// source.
     async fn move_first_member(&self, first: BackgroundTask) -> Fallible<BackgroundTask> {
         stop([first]).await?;
         let last = MemberId { cluster: Origin::Source, number: 1 };
@@ -305,7 +308,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Makes a broker that is down the leader of [`ORDERS`], so that the source loses the records that this broker lacks.
+    /// Makes a broker that is down the leader of [`ORDERS`], so that the source loses the records that this broker
+    /// lacks.
     async fn elect_uncleanly(&self, left_behind: String) -> Fallible<()> {
         let source = &self.clusters.source;
         let others = Fault::Kill(source.brokers().into_iter().filter(|host| *host != left_behind).collect());

@@ -76,7 +76,8 @@ impl Scenario {
         wait_until("no transaction is open at the target", is_stable).await
     }
 
-    /// Deletes the source's records up to the last stable offset, as Kafka Streams does, or up to the end, as retention may.
+    /// Deletes the source's records up to the last stable offset, as Kafka Streams does, or up to the end, as retention
+    /// may.
     async fn purge_source(&self) -> Fallible<()> {
         let ends = logs::ends(&self.source, self.rng.pick(&[ReadCommitted, ReadUncommitted])).await?;
         let admin = self.source.admin();

@@ -1,8 +1,9 @@
 //! Watches the records that groups have not read, and decides whether they have waited for too long. No I/O: the
 //! coordinator passes on the offsets that it sees now and then, and the responses of the partitions' leaders.
 //!
-//! A member is stalled if a record has waited for longer than the member's *patience*, and nothing was committed meanwhile.
-//! The patience is at least `broker.progress_time_max_ms`, and follows the member's way of committing. With the default:
+//! A member is stalled if a record has waited for longer than the member's *patience*, and nothing was committed
+//! meanwhile. The patience is at least `broker.progress_time_max_ms`, and follows the member's way of committing. With
+//! the default:
 //!
 //! | the member | patience |
 //! |---|---|

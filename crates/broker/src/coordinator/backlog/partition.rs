@@ -129,7 +129,8 @@ impl PartitionWatch {
     /// Returns whether the member commits, and yet producers have been much faster for half of `unit`. So a slow member
     /// shows long before a record has waited for all of its patience.
     ///
-    /// Example: 30 s ago the log ended at 500, and 300 was committed. Now it ends at 1,100, and the member has just committed
+    /// Example: 30 s ago the log ended at 500, and 300 was committed. Now it ends at 1,100, and the member has just
+    /// committed
     /// 450. It has read 150 records while producers wrote 600. After a burst, they would have written few.
     pub fn is_outpaced(&self, unit: Duration, now: Now) -> bool {
         let (Some(mark), Some((_, committed_at))) = (self.marks.front(), self.commits.last) else { return false };
@@ -220,7 +221,8 @@ impl PartitionWatch {
         }
     }
 
-    /// Notes that the offsets from `from` to `below` were deleted unread. Those that are noted already do not count again.
+    /// Notes that the offsets from `from` to `below` were deleted unread. Those that are noted already do not count
+    /// again.
     fn note_loss(&mut self, from: Offset, below: Offset, now: TimestampMs) {
         let (known, from) = self.lost.map_or((0, from), |lost| (lost.records, from.max(lost.below)));
         if from < below {

@@ -100,8 +100,8 @@ impl RemoveBroker {
             let count = plan_removal(&admin, broker, true).await?.len();
             return print_line(format!("{count} partition(s) would be moved away from broker {broker}"));
         }
-        // The broker is drained before the plan is made. From then on it gets no replicas, also not by the plan of another
-        // removal that goes on beside this one.
+        // The broker is drained before the plan is made. From then on it gets no replicas, also not by the plan of
+        // another removal that goes on beside this one.
         let was_drained = find_broker(&admin, broker).await?.is_some_and(|broker| broker.is_drained);
         admin.set_broker_drained(broker, true).await?;
         let moves = match plan_removal(&admin, broker, false).await {

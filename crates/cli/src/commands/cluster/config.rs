@@ -90,7 +90,14 @@ impl Config {
             Self::Get { names, output, connect } => {
                 let mut configs = connect.connect().await?.admin().describe_cluster_configs().await?;
                 configs.retain(|config| names.is_empty() || names.contains(&config.key));
-                let document = |config: &ClusterConfigEntry| json!({"name": config.key, "value": config.value, "overridden": config.overridden, "reverts_at": config.reverts_at});
+                let document = |config: &ClusterConfigEntry| {
+                    json!({
+                        "name": config.key,
+                        "value": config.value,
+                        "overridden": config.overridden,
+                        "reverts_at": config.reverts_at
+                    })
+                };
                 output.print(&configs.iter().map(document).collect::<Vec<_>>(), |_| {
                     format_table(&["config", "value", "source", "description"], configs.iter().map(row))
                 })

@@ -44,8 +44,8 @@ pub enum MoveGoal {
 
 /// Carries out `moves`, and further plans until the goal is reached. Returns the number of partitions that have moved.
 ///
-/// Fails as soon as a move is cancelled, or once only stalled moves are left that no plan replaces. After a failure, the
-/// moves that have begun go on.
+/// Fails as soon as a move is cancelled, or once only stalled moves are left that no plan replaces. After a failure,
+/// the moves that have begun go on.
 pub async fn execute_moves(
     admin: &Admin,
     goal: MoveGoal,

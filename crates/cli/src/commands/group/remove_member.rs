@@ -10,8 +10,8 @@ use crate::output::print_line;
 
 /// Remove a member from a group, and reassign its partitions.
 ///
-/// A static member that has stopped keeps its partitions until its session expires. This command frees them now. Committed
-/// offsets do not change. A member that still runs rejoins, and its uncommitted records are processed again.
+/// A static member that has stopped keeps its partitions until its session expires. This command frees them now.
+/// Committed offsets do not change. A member that still runs rejoins, and its uncommitted records are processed again.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:

@@ -49,7 +49,8 @@ pub struct BeforeScaling {
     release: ReleaseArgs,
 }
 
-/// Wait until all pods are up to date and ready. Then remove the brokers that have left, and undrain those that are back.
+/// Wait until all pods are up to date and ready. Then remove the brokers that have left, and undrain those that are
+/// back.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:
@@ -95,8 +96,8 @@ impl AfterScaling {
         let known = admin.check_cluster().await?.brokers;
         if let Some(missing) = known.iter().filter(|it| it.id.get() > brokers && !it.is_drained).map(|it| it.id).max() {
             return Err(Failure::usage(format!(
-                "broker {missing} belongs to the cluster, has no pod, and was not emptied; upgrade with brokers.replicas \
-                 set to {missing}, and scale down from there"
+                "broker {missing} belongs to the cluster, has no pod, and was not emptied; upgrade with \
+                 brokers.replicas set to {missing}, and scale down from there"
             )));
         }
         undrain_returned_brokers(&admin, brokers).await?;

@@ -73,8 +73,8 @@ impl Certificate {
         let current = api.secret(name).await?;
         if current.as_ref().is_some_and(|current| !current.metadata.annotations.contains_key(ISSUED_FOR)) {
             return Err(Failure::usage(format!(
-                "Secret {name} was not issued by this command, which would replace its private key. To use it as it is, \
-                 set tls.source to existing"
+                "Secret {name} was not issued by this command, which would replace its private key. To use it as it \
+                 is, set tls.source to existing"
             )));
         }
         let ca = match (api.secret(ca_name).await?, &current) {
@@ -87,8 +87,8 @@ impl Certificate {
             }
             (None, Some(_)) => {
                 return Err(Failure::usage(format!(
-                    "Secret {name} has a certificate, but Secret {ca_name} with its CA is missing. No node and no client \
-                     would trust a new CA, so restore that Secret"
+                    "Secret {name} has a certificate, but Secret {ca_name} with its CA is missing. No node and no \
+                     client would trust a new CA, so restore that Secret"
                 )));
             }
         };

@@ -16,8 +16,8 @@ use crate::prompt;
 
 /// Copy the source's ACLs for the mirrored topics and groups, and for transactional IDs.
 ///
-/// Only adds ACLs, so it can be repeated. The mirror's fences and permissions to administer the source are left out. This cluster needs
-/// security.super_users. Users must be created again, because the source does not reveal passwords.
+/// Only adds ACLs, so it can be repeated. The mirror's fences and permissions to administer the source are left out.
+/// This cluster needs security.super_users. Users must be created again, because the source does not reveal passwords.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   highwater mirror copy-acls old --dry-run
@@ -71,7 +71,8 @@ impl CopyAcls {
         } else {
             if plan.may_lock_out && !self.confirm.yes {
                 prompt::confirm(
-                    "This creates the first ACL on the cluster resource. After that, only super users can administer the cluster.",
+                    "This creates the first ACL on the cluster resource. After that, only super users can administer \
+                     the cluster.",
                 )?;
             } else {
                 self.confirm.ask(&self.connect, &format!("This creates {number}, and changes client permissions."))?;
@@ -84,7 +85,8 @@ impl CopyAcls {
         }
         if plan.rejected.iter().any(|rejected| rejected.acl.permission == Permission::Deny) {
             return Err(Failure::failed(
-                "a Deny of the source can't exist here: check the Allows that it limits, and create narrower ones by hand",
+                "a Deny of the source can't exist here: check the Allows that it limits, and create narrower ones by \
+                 hand",
             ));
         }
         Ok(())

@@ -12,8 +12,8 @@ use crate::output::{OutputArgs, OutputFormat, format_bytes, format_table, format
 
 /// Create a mirror, and print what it copies and what it does not.
 ///
-/// The source's address is in the file NAME.toml in the directory mirror.sources_dir of every broker. It needs one line,
-/// such as `bootstrap = ["kafka-1:9092"]`. It may have the sections `[tls]` (ca, certificate, key) and `[sasl]`
+/// The source's address is in the file NAME.toml in the directory mirror.sources_dir of every broker. It needs one
+/// line, such as `bootstrap = ["kafka-1:9092"]`. It may have the sections `[tls]` (ca, certificate, key) and `[sasl]`
 /// (mechanism, user, and password or password_file).
 ///
 /// Topics that match later are added. Mirrored topics reject producers until `mirror cut-over` promotes them.

@@ -43,7 +43,8 @@ pub struct CutOver {
     /// Cut over even if the source got records in the last 10 s.
     #[arg(long)]
     force: bool,
-    /// Cut over despite the losses that the mirror reports, such as topics that an application needs and that are left out.
+    /// Cut over despite the losses that the mirror reports, such as topics that an application needs and that are left
+    /// out.
     #[arg(long)]
     accept_loss: bool,
     /// Time after which the cut-over fails, and the topics follow the source again. At most 1h.
@@ -167,7 +168,10 @@ pub(super) fn format_cut_over(
         lines.push(if skips_fence {
             format!("the source is not fenced for {topics}: records that are written there from now on never get here")
         } else {
-            format!("no fence was created for {topics}: the source had that ACL already, or the cut-over began with --no-fence")
+            format!(
+                "no fence was created for {topics}: the source had that ACL already, or the cut-over began with \
+                 --no-fence"
+            )
         });
     }
     let unpromoted: Vec<_> = mirror.topics.iter().filter(|topic| !is_promoted(topic)).collect();

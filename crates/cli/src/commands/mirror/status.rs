@@ -88,7 +88,8 @@ fn or_dash(cell: Option<String>) -> String {
     cell.unwrap_or_else(|| "-".to_owned())
 }
 
-/// Returns how many of the source's offsets are copied, and how many it has. `None`: that is not known for some partition.
+/// Returns how many of the source's offsets are copied, and how many it has. `None`: that is not known for some
+/// partition.
 pub(super) fn copied_offsets(topic: &MirrorTopicStatus) -> Option<(u64, u64)> {
     let behind = topic.offsets_behind()?;
     let total = topic.source_offsets().max(behind);

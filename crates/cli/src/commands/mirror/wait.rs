@@ -47,8 +47,8 @@ pub(super) async fn wait_for_new_mirror(admin: &Admin, name: &str) -> Outcome {
     wait_until_caught_up(describe).await.map(drop)
 }
 
-/// Polls `describe` and shows the progress, until all topics that are not promoted have caught up. Returns the last status.
-/// Fails if a topic is stopped.
+/// Polls `describe` and shows the progress, until all topics that are not promoted have caught up. Returns the last
+/// status. Fails if a topic is stopped.
 pub(super) async fn wait_until_caught_up(
     describe: impl AsyncFn() -> Outcome<Vec<MirrorStatus>>,
 ) -> Outcome<Vec<MirrorStatus>> {

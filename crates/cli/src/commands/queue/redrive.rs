@@ -60,8 +60,8 @@ impl RedriveCommand {
         let Some(topic) = config.dead_letter_topic else {
             let name = quote(queue);
             return Err(Failure::failed(format!(
-                "queue {queue:?} has no dead-letter topic; `highwater queue alter {name} --dead-letters dlq.NAME` adds one, \
-                 and `highwater queue reset-offsets` delivers old records again"
+                "queue {queue:?} has no dead-letter topic; `highwater queue alter {name} --dead-letters dlq.NAME` adds \
+                 one, and `highwater queue reset-offsets` delivers old records again"
             )));
         };
         let redrive = Redrive {

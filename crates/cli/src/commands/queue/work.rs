@@ -302,7 +302,9 @@ impl<'a> WorkRun<'a> {
                     }
                     self.stop(Ok(()));
                     if !self.commands.is_empty() {
-                        print_message(format!("waiting for {} command(s); Ctrl-C again kills them", self.commands.len()));
+                        print_message(
+                            format!("waiting for {} command(s); Ctrl-C again kills them", self.commands.len())
+                        );
                     }
                 }
                 Some(ended) = self.commands.join_next() => match ended {
@@ -310,7 +312,8 @@ impl<'a> WorkRun<'a> {
                     Err(error) => self.stop(Err(Failure::failed(error))),
                 },
                 Some(confirmed) = self.confirmations.next() => self.counts.add(confirmed),
-                // A record that arrives while the worker stops is worked on too, because its lock could expire meanwhile.
+                // A record that arrives while the worker stops is worked on too, because its lock could expire
+                // meanwhile.
                 delivery = self.worker.recv(), if self.failure.is_none() => match delivery {
                     Ok(delivery) => self.begin(delivery),
                     Err(error) => self.stop(Err(error.into())),

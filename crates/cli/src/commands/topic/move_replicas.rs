@@ -84,8 +84,8 @@ impl MoveReplicas {
         Ok(topic.partitions.iter().filter(is_meant).filter(changes).map(to_move).collect())
     }
 
-    /// Returns the new replicas of a partition. If all partitions get the same ones, another broker is the first for each
-    /// partition, so that the leadership is spread.
+    /// Returns the new replicas of a partition. If all partitions get the same ones, another broker is the first for
+    /// each partition, so that the leadership is spread.
     fn replicas_of(&self, partition: usize) -> Vec<BrokerId> {
         let mut replicas: Vec<BrokerId> = self.to.iter().copied().map(BrokerId::new).collect();
         if self.partition.is_empty() {

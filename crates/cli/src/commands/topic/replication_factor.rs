@@ -69,8 +69,8 @@ fn keep_first(partition: &PartitionMetadata) -> Vec<BrokerId> {
 /// Adds or removes replicas one by one, and counts them in `brokers`. Returns `None` if there are too few brokers.
 ///
 /// A new replica goes to a rack that has the fewest of the partition, and there to the broker with the fewest replicas.
-/// A replica that is not `in_sync` is removed first, then one that shares its rack, then that of the fullest broker. The
-/// leader, which is the first of `in_sync`, stays.
+/// A replica that is not `in_sync` is removed first, then one that shares its rack, then that of the fullest broker.
+/// The leader, which is the first of `in_sync`, stays.
 fn choose(
     mut replicas: Vec<BrokerId>,
     in_sync: &[BrokerId],

@@ -47,8 +47,9 @@ impl CommitQueue {
         self.state.lock().partitions.insert(id, LastCommit { position, unconfirmed: None });
     }
 
-    /// Notes a reset. Example: the records below 60 are deleted, and the member goes on at 60. If a late commit of 10 were
-    /// stored, the next owner would reset again, and skip the records that were written since. So 60 is committed instead.
+    /// Notes a reset. Example: the records below 60 are deleted, and the member goes on at 60. If a late commit of 10
+    /// were stored, the next owner would reset again, and skip the records that were written since. So 60 is committed
+    /// instead.
     pub fn set_reset(&self, id: TopicPartition, from: Offset, to: Position) {
         self.state.lock().resets.insert(id, (from, to));
     }

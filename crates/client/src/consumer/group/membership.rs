@@ -185,8 +185,8 @@ impl Membership {
         }
     }
 
-    /// Returns the failure for the application. A member that lacks a permission joins again a little later, because the
-    /// ACL may come back.
+    /// Returns the failure for the application. A member that lacks a permission joins again a little later, because
+    /// the ACL may come back.
     pub fn report_failure(&mut self, now: Instant) -> Option<Failure> {
         let failure = self.failure()?.clone();
         if matches!(failure.code, ErrorCode::GroupNotAuthorized | ErrorCode::TopicNotAuthorized) {

@@ -287,8 +287,8 @@ impl GroupConsumer {
         self.inner.stalled().into_iter().chain(self.rebalance.starts.stalls.values().cloned()).collect()
     }
 
-    /// Returns why this member may lack partitions: the last heartbeat has failed, or a subscribed topic does not exist. The
-    /// member keeps trying.
+    /// Returns why this member may lack partitions: the last heartbeat has failed, or a subscribed topic does not
+    /// exist. The member keeps trying.
     pub fn assignment_error(&self) -> Option<crate::AdminError> {
         self.group.assignment_error.lock().clone()
     }

@@ -124,7 +124,8 @@ impl GroupConsumer {
                 "the position was not in the log; the reset policy has committed this offset");
             let from = self.inner.position(start.topic.name.as_str(), start.partition).unwrap_or(at);
             self.group.commits.set_reset(start.id(), from.offset, at);
-            // An earlier commit may have arrived after that of the reset. A member that commits in transactions has none.
+            // An earlier commit may have arrived after that of the reset. A member that commits in transactions has
+            // none.
             if self.group.commits.last_number() > 0 {
                 let again = super::OffsetToCommit::new(start.id(), &start.topic.name, at);
                 self.auto_commit(vec![again], self.group.request_deadline());

@@ -5,8 +5,8 @@
 //! begins at the end of a partition, at offset 100, and the partition moves after 50 more records were written. Without
 //! the commit, the next owner would begin at offset 150, and nobody would read these 50.
 //!
-//! If an attempt fails, "the end" stays that of the leader epoch in which it was made. Otherwise the member would skip the
-//! records that waiting producers write as soon as the partition has a leader again.
+//! If an attempt fails, "the end" stays that of the leader epoch in which it was made. Otherwise the member would skip
+//! the records that waiting producers write as soon as the partition has a leader again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

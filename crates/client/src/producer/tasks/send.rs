@@ -367,8 +367,8 @@ impl Sender {
                 code,
                 message: Arc::clone(&message),
                 outcome: if was_read { Outcome::Unknown } else { Outcome::NotApplied },
-                // Another attempt, or another leader, may succeed. A server without this service never will, and neither
-                // will one that rejects the user.
+                // Another attempt, or another leader, may succeed. A server without this service never will, and
+                // neither will one that rejects the user.
                 retriable: code != ErrorCode::Unsupported && !is_rejected,
                 from_broker: false,
             };

@@ -1,8 +1,8 @@
 //! Fetches records from all leaders concurrently, and sends the application's decisions to them.
 //!
 //! **Invariant**: the records without a decision, and those that fetches in flight ask for, are within the prefetch
-//! limit. A decision frees its record's share immediately. So it usually goes out with the next fetch, and the leader stores
-//! both in one step.
+//! limit. A decision frees its record's share immediately. So it usually goes out with the next fetch, and the leader
+//! stores both in one step.
 
 mod responses;
 

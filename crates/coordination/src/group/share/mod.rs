@@ -88,7 +88,8 @@ pub enum ShareResponse {
     Described {
         members: Vec<MemberId>,
         partitions: BTreeMap<TopicPartition, (Option<u64>, QueueStatus)>,
-        /// The entries of `partitions` that have no stored state yet, and begin at their start because they were added later.
+        /// The entries of `partitions` that have no stored state yet, and begin at their start because they were added
+        /// later.
         without_state: BTreeSet<TopicPartition>,
     },
 }

@@ -23,8 +23,9 @@ impl Group {
         }
     }
 
-    /// Remembers the names of the topics that a share group reads, and those to which its members are subscribed. Call it
-    /// after the group has begun to read those that exist. Beyond [`TOPIC_NAMES_MAX`], all earlier names are forgotten.
+    /// Remembers the names of the topics that a share group reads, and those to which its members are subscribed. Call
+    /// it after the group has begun to read those that exist. Beyond [`TOPIC_NAMES_MAX`], all earlier names are
+    /// forgotten.
     pub(in crate::group) fn remember_topic_names(&mut self, topics: &Topics) {
         if !self.is_share {
             return;

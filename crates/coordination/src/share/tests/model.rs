@@ -39,7 +39,8 @@ fn step() -> impl Strategy<Value = Step> {
     let delay_ms = prop::sample::select(vec![0, 0, 0, 5000]);
     let end = prop::sample::select(vec![SessionEnd::Closed, SessionEnd::Lost, SessionEnd::Handover]);
     prop_oneof![
-        6 => (prop::option::weighted(0.8, 0..3_u32), delay_ms).prop_map(|(key, delay_ms)| Step::Append { key, delay_ms }),
+        6 => (prop::option::weighted(0.8, 0..3_u32), delay_ms)
+            .prop_map(|(key, delay_ms)| Step::Append { key, delay_ms }),
         5 => (0..3_usize, 1..4_usize).prop_map(|(member, max_records)| Step::Fetch { member, max_records }),
         1 => Just(Step::AbandonFetch),
         6 => (any::<prop::sample::Index>(), kind).prop_map(|(index, kind)| Step::Acknowledge { index, kind }),
@@ -204,9 +205,13 @@ impl Model {
 
 proptest! {
     #[test]
-    fn a_share_partition_delivers_like_a_list_of_all_records(is_ordered: bool, steps in prop::collection::vec(step(), 1..80)) {
+    fn a_share_partition_delivers_like_a_list_of_all_records(
+        is_ordered: bool, steps in prop::collection::vec(step(), 1..80)
+    ) {
         let ordering = if is_ordered { ShareOrdering::Key } else { ShareOrdering::None };
-        let config = ShareConfig { ordering, delivery_count_limit: LIMIT, backoff: Duration::from_secs(1), ..ShareConfig::default() };
+        let config = ShareConfig {
+            ordering, delivery_count_limit: LIMIT, backoff: Duration::from_secs(1), ..ShareConfig::default()
+        };
         let queue = Queue::new(config, []);
         let mut model = Model { queue, is_ordered, log: Vec::new(), records: Vec::new(), saved: Vec::new() };
         for step in steps {
@@ -216,7 +221,9 @@ proptest! {
             let status = leader.status(true, model.queue.now.wall);
             prop_assert_eq!(status.ready, model.ready().len() as u64);
             prop_assert_eq!(status.locked, model.records.iter().filter(|record| record.lock.is_some()).count() as u64);
-            prop_assert_eq!(status.unfinished(), model.records.iter().filter(|record| !record.is_finished).count() as u64);
+            prop_assert_eq!(
+                status.unfinished(), model.records.iter().filter(|record| !record.is_finished).count() as u64
+            );
         }
     }
 }

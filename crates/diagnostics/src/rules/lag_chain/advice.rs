@@ -1,7 +1,7 @@
 //! Turns a broken link into a finding.
 //!
-//! A finding gives one remedy only if the facts exclude the other causes. Otherwise it lists the causes, and how to tell
-//! them apart. No command here moves or deletes an offset: a broker can't know that a record is at fault.
+//! A finding gives one remedy only if the facts exclude the other causes. Otherwise it lists the causes, and how to
+//! tell them apart. No command here moves or deletes an offset: a broker can't know that a record is at fault.
 
 use highwater_types::units::format_duration;
 use highwater_types::{MemberChange, MemberChangeKind, MemberStatus};
@@ -135,7 +135,8 @@ impl BrokenPartitions<'_> {
     fn unassigned(&self) -> Finding {
         let advice = possible_causes([
             "The partitions are new: the group rebalances once the group leader refreshes its metadata, within \
-             `metadata.max.age.ms` (5 min by default), or when a member restarts. With `auto.offset.reset=latest`, the records that wait may then be skipped.",
+             `metadata.max.age.ms` (5 min by default), or when a member restarts. With `auto.offset.reset=latest`, the \
+             records that wait may then be skipped.",
             "The assignor leaves them out: they stay unassigned after the next rebalance.",
         ]);
         let problem = format!("has no owner for {}", self.names());
@@ -147,8 +148,8 @@ impl BrokenPartitions<'_> {
         let kind = if owner.instance.is_some() { "static member" } else { "member" };
         let silent_for = owner.silent_for.unwrap_or_default();
         let evidence = format!(
-            "{kind} `{name}` ({}) has sent no heartbeat for {}. It keeps its partitions until its session expires in {} \
-             (`session.timeout.ms`)",
+            "{kind} `{name}` ({}) has sent no heartbeat for {}. It keeps its partitions until its session expires in \
+             {} (`session.timeout.ms`)",
             member_name(&owner.client_id, &owner.host),
             format_duration(silent_for),
             format_duration(owner.session_timeout.saturating_sub(silent_for))
@@ -165,8 +166,8 @@ impl BrokenPartitions<'_> {
                     "{evidence}. {} with its client id and address have joined after it",
                     count(later_joins, "member")
                 ),
-                "Check whether its process keeps crashing: see its restart count and exit code. Each crash holds partitions \
-                 for a session timeout, unless the member has a `group.instance.id`.",
+                "Check whether its process keeps crashing: see its restart count and exit code. Each crash holds \
+                 partitions for a session timeout, unless the member has a `group.instance.id`.",
             )
         } else {
             (
@@ -236,8 +237,8 @@ impl BrokenPartitions<'_> {
 
     fn off_by_one(&self) -> Finding {
         let advice = possible_causes([
-            "The application commits the offset of the last record that it has processed, so the lag never reaches 0, and \
-             a restart repeats that record: commit that offset plus 1.",
+            "The application commits the offset of the last record that it has processed, so the lag never reaches 0, \
+             and a restart repeats that record: commit that offset plus 1.",
             "It is blocked at that record: the record has no result downstream.",
         ]);
         let problem = format!("has committed all but the last record in {}", self.names());
@@ -280,12 +281,11 @@ impl BrokenPartitions<'_> {
                 .then_some("No running consumer has the partition: check their calls of `assign()`."),
             may_be_paused.then_some("The application has paused the partition: look for `pause()` without `resume()`."),
             may_receive.then_some(
-                "It processes records, but does not commit: its results keep arriving downstream. Check `enable.auto.commit` and its \
-                 commit calls.",
+                "It processes records, but does not commit: its results keep arriving downstream. Check \
+                 `enable.auto.commit` and its commit calls.",
             ),
-            (!is_polling || may_receive).then_some(
-                "It is blocked, or busy with one record: no results arrive, and a thread dump shows where.",
-            ),
+            (!is_polling || may_receive)
+                .then_some("It is blocked, or busy with one record: no results arrive, and a thread dump shows where."),
             (backlog.is_fetching != Some(true) && !has_all)
                 .then_some("It can't reach the leader: its log has connection errors."),
         ];

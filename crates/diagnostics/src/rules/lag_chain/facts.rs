@@ -1,7 +1,8 @@
 //! Evaluates the links of the chain from a report.
 //!
-//! Fetches and connections do not name their group, so they are matched by client id and address. Other clients can share
-//! both. Therefore they only break a link if the group's own heartbeats or commits have stopped or fallen behind too.
+//! Fetches and connections do not name their group, so they are matched by client id and address. Other clients can
+//! share both. Therefore they only break a link if the group's own heartbeats or commits have stopped or fallen behind
+//! too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -64,14 +65,15 @@ pub(super) fn is_advancing(report: &ClusterReport, partition: &GroupPartition) -
     !partition.is_stalled && unchanged_for.is_some_and(|time| time < backlog.waited.max(GRACE))
 }
 
-/// Returns whether the owner keeps committing the same offset. Java does that in `poll()`, so the application still polls.
+/// Returns whether the owner keeps committing the same offset. Java does that in `poll()`, so the application still
+/// polls.
 pub(super) fn is_recommitting(report: &ClusterReport, partition: &GroupPartition) -> bool {
     partition.last_commit.is_some_and(|at| age(at, report.now) < GRACE)
         && partition.backlog.unchanged_for.is_some_and(|time| time >= GRACE)
 }
 
-/// Returns whether only the last record is uncommitted, although the owner has received it, and has committed after it was
-/// written.
+/// Returns whether only the last record is uncommitted, although the owner has received it, and has committed after it
+/// was written.
 fn is_off_by_one(partition: &GroupPartition) -> bool {
     let backlog = &partition.backlog;
     partition.lag() == Some(1)
@@ -81,7 +83,8 @@ fn is_off_by_one(partition: &GroupPartition) -> bool {
         && backlog.oldest.is_some_and(|(_, written_at)| partition.last_commit >= Some(written_at))
 }
 
-/// The clients of all brokers, by client id and address. A large cluster has too many to search them for each partition.
+/// The clients of all brokers, by client id and address. A large cluster has too many to search them for each
+/// partition.
 pub(crate) struct Clients<'a>(BTreeMap<&'a str, BTreeMap<&'a str, Vec<&'a ClientReport>>>);
 
 impl<'a> Clients<'a> {

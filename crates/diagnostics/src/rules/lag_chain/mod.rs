@@ -3,8 +3,8 @@
 //! A group keeps up in a partition only if a chain of conditions holds. [`facts`] evaluates each to yes, no or unknown.
 //! The first "no" explains the later ones, so only it is reported. An unknown link never counts as broken.
 //!
-//! Example: a static member has crashed. Its partition is subscribed and assigned, but the member is not heartbeating. It
-//! neither fetches nor commits either, and the finding is about the heartbeats.
+//! Example: a static member has crashed. Its partition is subscribed and assigned, but the member is not heartbeating.
+//! It neither fetches nor commits either, and the finding is about the heartbeats.
 
 mod advice;
 mod facts;
@@ -99,7 +99,8 @@ impl<'a> LagChain<'a> {
     }
 }
 
-/// Returns one finding for each way in which the group's chains first break, with the facts of the worst such partition.
+/// Returns one finding for each way in which the group's chains first break, with the facts of the worst such
+/// partition.
 pub(super) fn find(report: &ClusterReport, clients: &Clients<'_>, group: &GroupReport) -> Vec<Finding> {
     let subscribed = without_unsubscribed(group);
     let facts = GroupFacts::new(report, clients, &subscribed);
@@ -134,8 +135,8 @@ pub(super) fn find(report: &ClusterReport, clients: &Clients<'_>, group: &GroupR
     found
 }
 
-/// Returns the facts of the worst partition whose commits have paused, while no link of the group counts as broken yet. The
-/// reader may know how often the members should commit.
+/// Returns the facts of the worst partition whose commits have paused, while no link of the group counts as broken yet.
+/// The reader may know how often the members should commit.
 pub(crate) fn undecided_checks(report: &ClusterReport, group: &GroupReport) -> Vec<String> {
     let clients = Clients::of(report);
     let facts = GroupFacts::new(report, &clients, group);

@@ -186,7 +186,8 @@ fn slow_members(report: &ClusterReport, group: &GroupReport) -> LagCause {
         commits_each_record
             .then_some("Each record waits for its commit: commit once for each poll, on a timer, or asynchronously."),
         Some(
-            "Processing is slow: profile the application for a slow call for each record, and check what was deployed lately.",
+            "Processing is slow: profile the application for a slow call for each record, and check what was deployed \
+             lately.",
         ),
         (fetched < MOST_OF_LAG).then_some(
             "The clients fetch too little: their polls return nothing although records wait. Check \
@@ -220,7 +221,8 @@ fn fetched_and_uncommitted(partition: &GroupPartition) -> u64 {
 
 fn scaling_advice(members: usize, partitions: usize) -> String {
     if members == 0 {
-        "Its consumers assign partitions to themselves. If they can't be faster, spread the partitions over more of them."
+        "Its consumers assign partitions to themselves. If they can't be faster, spread the partitions over more of \
+         them."
             .to_owned()
     } else if members < partitions {
         format!(
@@ -230,7 +232,8 @@ fn scaling_advice(members: usize, partitions: usize) -> String {
             count(partitions, "partition")
         )
     } else {
-        "If the members can't be faster, add partitions. More members do not help, because each partition has one already."
+        "If the members can't be faster, add partitions. More members do not help, because each partition has one \
+         already."
             .to_owned()
     }
 }

@@ -1,6 +1,6 @@
-//! AlterConfigs and IncrementalAlterConfigs: change configs of topics, groups and brokers. AlterConfigs replaces all configs
-//! of a resource, so those that it does not list get their defaults. IncrementalAlterConfigs changes only the configs
-//! that it lists (KIP-339).
+//! AlterConfigs and IncrementalAlterConfigs: change configs of topics, groups and brokers. AlterConfigs replaces all
+//! configs of a resource, so those that it does not list get their defaults. IncrementalAlterConfigs changes only the
+//! configs that it lists (KIP-339).
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
-//! Changes of broker configs: the [cluster configs](cluster_config), and the throttles that `kafka-reassign-partitions.sh`
-//! and Cruise Control set during a move (KIP-73). All other configs of a broker are in its configuration file.
+//! Changes of broker configs: the [cluster configs](cluster_config), and the throttles that
+//! `kafka-reassign-partitions.sh` and Cruise Control set during a move (KIP-73). All other configs of a broker are in
+//! its configuration file.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! ListConfigResources: lists the resources that have configs (KIP-1142). `kafka-configs.sh` finds the groups by it that
-//! have configs and do not exist yet.
+//! ListConfigResources: lists the resources that have configs (KIP-1142). `kafka-configs.sh` finds the groups by it
+//! that have configs and do not exist yet.
 //!
 //! Version 0 lists only the subscriptions to client metrics (KIP-1000), of which there are none.
 

@@ -1,12 +1,12 @@
 //! Keeps batches without records from Kafka's consumers.
 //!
-//! Compaction leaves fillers where Kafka leaves gaps between offsets. The protocol allows them, but clients are tested against
-//! Kafka. At a response with only a filler, KafkaJS stops for good, kafka-go rewinds, and librdkafka doubles its fetch size
-//! until it reports `MSG_SIZE_TOO_LARGE`. At two adjacent ones, kafka-go panics.
+//! Compaction leaves fillers where Kafka leaves gaps between offsets. The protocol allows them, but clients are tested
+//! against Kafka. At a response with only a filler, KafkaJS stops for good, kafka-go rewinds, and librdkafka doubles
+//! its fetch size until it reports `MSG_SIZE_TOO_LARGE`. At two adjacent ones, kafka-go panics.
 //!
-//! So a fetch reads on to the next batch with records. The only empty batch that it gets is one filler at the end of the log,
-//! because a consumer's position has to reach the end offset. Kafka keeps such a batch too. If the response has nothing else,
-//! the fetch first waits for new records.
+//! So a fetch reads on to the next batch with records. The only empty batch that it gets is one filler at the end of
+//! the log, because a consumer's position has to reach the end offset. Kafka keeps such a batch too. If the response
+//! has nothing else, the fetch first waits for new records.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,7 +67,8 @@ fn after(from: FetchFrom, batch: &BatchHeader) -> FetchFrom {
     FetchFrom { offset: batch.next_offset(), last_fetched_epoch: LeaderEpoch::NONE, no_redirect: true, ..from }
 }
 
-/// Returns the last of the empty batches that follow each other from `last` on, as far as they can be read without waiting.
+/// Returns the last of the empty batches that follow each other from `last` on, as far as they can be read without
+/// waiting.
 async fn find_last_empty(call: &Call, request: &FetchRequest, from: FetchFrom, mut last: BatchHeader) -> BatchHeader {
     loop {
         let search = FetchRequest { max_bytes: SEARCH_BYTES, ..request.clone() };
@@ -81,7 +82,8 @@ async fn find_last_empty(call: &Call, request: &FetchRequest, from: FetchFrom, m
     }
 }
 
-/// Removes the empty batches, except a last one of the log behind others. If there were no others, returns the last one.
+/// Removes the empty batches, except a last one of the log behind others. If there were no others, returns the last
+/// one.
 fn remove_empty(found: &mut FetchedPartition, isolation: IsolationLevel) -> Option<BatchHeader> {
     let read = found.result.as_mut().ok()?;
     let pieces = &mut read.records;

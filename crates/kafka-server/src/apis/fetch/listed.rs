@@ -29,7 +29,8 @@ impl TopicKey {
         if by_id { Self::Id(topics::topic_id(id)) } else { Self::Name(name.to_owned()) }
     }
 
-    /// Looks up the topic. For a name that the client may not read, the error is the same whether the topic exists or not.
+    /// Looks up the topic. For a name that the client may not read, the error is the same whether the topic exists or
+    /// not.
     pub(super) fn find(&self, call: &Call, image: &ClusterImage) -> FoundTopic {
         let (found, by_id) = match self {
             Self::Name(name) => {

@@ -1,8 +1,8 @@
 //! Fetch: reads record batches. They are sent exactly as the log stores them, and are not copied. Only
 //! batches without records are left out (`empty_batches`).
 //!
-//! As in the gRPC API, a request reads only the partitions that have changed, and waits if it finds too few bytes (`reader`).
-//! A response without a session still has every partition of its request.
+//! As in the gRPC API, a request reads only the partitions that have changed, and waits if it finds too few bytes
+//! (`reader`). A response without a session still has every partition of its request.
 //!
 //! A client that has used up its quota gets an empty response immediately, and keeps its session (KIP-219).
 
@@ -175,8 +175,8 @@ impl FetchCall<'_> {
         self.finish(*id, partitions.respond(fetched), spent)
     }
 
-    /// Reads the partitions that are not idle, and counts what is sent. With `has_errors`, further partitions of the request
-    /// were not found, so it does not wait for records.
+    /// Reads the partitions that are not idle, and counts what is sent. With `has_errors`, further partitions of the
+    /// request were not found, so it does not wait for records.
     async fn read(&self, reader: &mut SetReader, token: u64, has_errors: bool) -> Vec<FetchedPartition> {
         let call = self.call;
         let api = &self.call.listener.api;

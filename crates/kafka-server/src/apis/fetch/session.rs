@@ -93,8 +93,8 @@ struct SessionCache {
 }
 
 impl FetchSessions {
-    /// Creates, continues or closes the session of `request`, as it asks for. Fails if the request lists too many partitions,
-    /// or does not fit the session. Call [`put_back`](Self::put_back) with the response.
+    /// Creates, continues or closes the session of `request`, as it asks for. Fails if the request lists too many
+    /// partitions, or does not fit the session. Call [`put_back`](Self::put_back) with the response.
     pub(super) fn open(
         &self,
         call: &Call,
@@ -221,8 +221,8 @@ impl SessionCache {
         Ok(ContinuedSession { id, rotation: session.rotation, partitions })
     }
 
-    /// Notes that a session has `count` partitions now. Closes it if they are none or too many. Returns the session id for
-    /// the response, in which 0 tells the client that its session is closed.
+    /// Notes that a session has `count` partitions now. Closes it if they are none or too many. Returns the session id
+    /// for the response, in which 0 tells the client that its session is closed.
     fn resize(&mut self, id: i32, count: usize, partitions_max: usize) -> Result<i32, ResponseError> {
         let session = self.sessions.get_mut(&id).ok_or(ResponseError::FetchSessionIdNotFound)?;
         self.partition_count = self.partition_count - session.partition_count + count;

@@ -1,5 +1,5 @@
-//! The partitions of one fetch session. A request costs a look-up for each topic, and further work only for the partitions
-//! that it lists or that have changed.
+//! The partitions of one fetch session. A request costs a look-up for each topic, and further work only for the
+//! partitions that it lists or that have changed.
 
 use std::collections::BTreeMap;
 
@@ -32,8 +32,8 @@ struct SessionTopic {
 
 struct SessionPartition {
     position: ReadPosition,
-    /// The high watermark and the log start in the last response that had the partition. `None` if there was none, or if
-    /// it had an error.
+    /// The high watermark and the log start in the last response that had the partition. `None` if there was none, or
+    /// if it had an error.
     sent: Option<(Offset, Offset)>,
 }
 
@@ -110,8 +110,8 @@ impl SessionPartitions {
         }
     }
 
-    /// Looks up all topics, because a name may stand for another topic by now, or the client may have lost its permission.
-    /// Returns whether a partition was not found.
+    /// Looks up all topics, because a name may stand for another topic by now, or the client may have lost its
+    /// permission. Returns whether a partition was not found.
     pub(super) fn find_topics(&mut self, isolation: IsolationLevel, find: impl Fn(&TopicKey) -> FoundTopic) -> bool {
         let mut is_outdated = self.isolation.replace(isolation) != Some(isolation);
         let mut has_errors = false;
@@ -128,8 +128,8 @@ impl SessionPartitions {
         has_errors
     }
 
-    /// Returns the incremental response, and remembers it as sent. `fetched` has the results of the partitions that are not
-    /// idle. The client knows the others from an earlier response.
+    /// Returns the incremental response, and remembers it as sent. `fetched` has the results of the partitions that are
+    /// not idle. The client knows the others from an earlier response.
     pub(super) fn respond(&mut self, fetched: Vec<FetchedPartition>) -> Vec<ResponsePartition<'_>> {
         let mut by_topic: BTreeMap<TopicId, Vec<(i32, FetchResult)>> = BTreeMap::new();
         for found in fetched {

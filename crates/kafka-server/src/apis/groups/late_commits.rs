@@ -1,8 +1,8 @@
-//! Recognizes the commit of a position in a deleted topic. Kafka's commits name their topic, so a new topic with that name
-//! would get the offset, and the group would skip its first records.
+//! Recognizes the commit of a position in a deleted topic. Kafka's commits name their topic, so a new topic with that
+//! name would get the offset, and the group would skip its first records.
 //!
-//! Example: a member has read the offsets 0 to 19 of a topic, in leader epoch 2. The topic is deleted and created again, and
-//! begins in epoch 3. The member then commits offset 20 with epoch 2, which no record of the new topic has.
+//! Example: a member has read the offsets 0 to 19 of a topic, in leader epoch 2. The topic is deleted and created
+//! again, and begins in epoch 3. The member then commits offset 20 with epoch 2, which no record of the new topic has.
 
 use highwater_types::{LeaderEpoch, Offset};
 

@@ -24,7 +24,8 @@ use crate::apis::{Call, CloseConnection, ResponseBytes, topics};
 /// The longest wait of a fetch that has acknowledgements, because its response confirms them. It is the default of
 /// `fetch.max.wait.ms`.
 const WAIT_WITH_ACKNOWLEDGEMENTS_MAX: Duration = Duration::from_millis(500);
-/// Delays the response to a fetch that is rejected as a whole. Share consumers send their next fetch without a back-off.
+/// Delays the response to a fetch that is rejected as a whole. Share consumers send their next fetch without a
+/// back-off.
 const REJECTION_DELAY: Duration = Duration::from_millis(100);
 /// A throttled connection can't acknowledge, so its locks would expire. A client over its byte quota gets several short
 /// throttles instead of a long one, and no records meanwhile.

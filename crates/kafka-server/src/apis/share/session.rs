@@ -3,8 +3,8 @@
 //! As in Kafka, a request finds its session by group and member on any connection, and a session ends with the
 //! connection that has opened it. franz-go fetches on one connection, and acknowledges on another.
 //!
-//! A request in epoch 0 opens a session, each later request has the next epoch, and epoch -1 closes it. A request that is
-//! rejected here does not advance the epoch.
+//! A request in epoch 0 opens a session, each later request has the next epoch, and epoch -1 closes it. A request that
+//! is rejected here does not advance the epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

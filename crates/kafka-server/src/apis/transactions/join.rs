@@ -179,7 +179,8 @@ impl Handler for TxnOffsetCommit {
 
     async fn handle(call: &Call, request: TxnOffsetCommitRequest) -> Result<TxnOffsetCommitResponse, CloseConnection> {
         let image = call.listener.api.image();
-        // Clients abort the transaction after this error. Java's producer takes INVALID_COMMIT_OFFSET_SIZE for a fatal one.
+        // Clients abort the transaction after this error. Java's producer takes INVALID_COMMIT_OFFSET_SIZE for a fatal
+        // one.
         let mut to_commit = OffsetsToCommit::new(ResponseError::IllegalGeneration);
         for topic in &request.topics {
             let requested = topic.partitions.iter().map(|partition| RequestedOffset {

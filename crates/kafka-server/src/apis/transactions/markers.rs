@@ -47,8 +47,8 @@ impl Handler for WriteTxnMarkers {
     }
 }
 
-/// Aborts the transaction in one partition. Only the coordinator knows whether a transaction can be committed, so that is
-/// rejected.
+/// Aborts the transaction in one partition. Only the coordinator knows whether a transaction can be committed, so that
+/// is rejected.
 async fn abort(call: &Call, marker: &WritableTxnMarker, topic: &TopicName, index: i32) -> Result<(), ResponseError> {
     // The permission is checked first, so that the response does not show whether the topic exists.
     let allowed = call.access().check_cluster(&call.caller(), Operation::Alter);

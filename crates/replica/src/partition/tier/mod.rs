@@ -168,8 +168,8 @@ impl LockedState {
         }
     }
 
-    /// Fails if a reader wants the records from `offset` on, and the bucket may have some of them that restored metadata
-    /// does not name yet. "Out of range" would make a consumer skip them.
+    /// Fails if a reader wants the records from `offset` on, and the bucket may have some of them that restored
+    /// metadata does not name yet. "Out of range" would make a consumer skip them.
     pub(super) fn check_start_is_known(&self, offset: Offset) -> Result<(), PartitionError> {
         let is_unverified = self.tier.as_ref().map_or(self.may_have_lost_tier, |tier| tier.view.is_unverified);
         if is_unverified && offset < self.log_start() { Err(PartitionError::StartUnverified) } else { Ok(()) }

@@ -11,9 +11,9 @@ use crate::partition::Partition;
 use crate::partition::fetch::last_stable;
 
 impl TierHandle {
-    /// Returns the tier, and the offsets that local retention deletes next: the oldest quarter of the log, in whole segments.
-    /// Returns `None` until this broker leads, and knows that all of the tier is stable. It could replace no object
-    /// before that.
+    /// Returns the tier, and the offsets that local retention deletes next: the oldest quarter of the log, in whole
+    /// segments. Returns `None` until this broker leads, and knows that all of the tier is stable. It could replace no
+    /// object before that.
     pub(crate) fn tier_to_scrub(&self) -> Option<(TierView, Range<Offset>)> {
         let state = self.partition.lock();
         let view = &state.tier_in(self.term)?.view;
@@ -26,7 +26,8 @@ impl TierHandle {
         (!view.is_unverified && view.state.end() <= stable).then(|| (view.clone(), start..end))
     }
 
-    /// Returns the in-sync followers whose logs have `offset`, and start before this leader's. The longest log comes first.
+    /// Returns the in-sync followers whose logs have `offset`, and start before this leader's. The longest log comes
+    /// first.
     pub(crate) fn followers_with_older_records(&self, offset: Offset) -> Vec<BrokerId> {
         let state = self.partition.lock();
         let (Some(leader), Some(log)) = (state.role.leader(), state.log.open()) else { return Vec::new() };
@@ -48,8 +49,8 @@ impl TierHandle {
 }
 
 impl Partition {
-    /// Returns the time since [`highwater_metadata::TierScrub::verified_at`]. It is zero before the first pass, and for a
-    /// partition without objects.
+    /// Returns the time since [`highwater_metadata::TierScrub::verified_at`]. It is zero before the first pass, and for
+    /// a partition without objects.
     pub fn tier_scrub_age(&self) -> Duration {
         let verified_at = self.lock().tier.as_ref().and_then(|tier| Some(tier.view.state.scrub.as_ref()?.verified_at));
         let age = verified_at.map_or(0, |at| self.context.clock.cluster_timestamp().get().saturating_sub(at.get()));

@@ -48,7 +48,8 @@ impl Problems {
         self.0.get(&Activity::Upload).is_some_and(|problem| problem.kind == TierProblemKind::ObjectLost)
     }
 
-    /// Notes that the tier has another newest object. A former leader has no upload whose success would end the problem.
+    /// Notes that the tier has another newest object. A former leader has no upload whose success would end the
+    /// problem.
     pub fn forget_lost_newest(&mut self) {
         if self.has_lost_newest() {
             self.0.remove(&Activity::Upload);

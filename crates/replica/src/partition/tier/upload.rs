@@ -36,7 +36,8 @@ fn upload_limits(settings: &TierSettings, config: &TopicConfig) -> (u64, u64) {
     (settings.object_bytes.min(bytes), settings.upload_interval_ms.min(ms))
 }
 
-/// Returns the end of an object that begins at `from`. It is `limit`, unless the records up to there fill several objects.
+/// Returns the end of an object that begins at `from`. It is `limit`, unless the records up to there fill several
+/// objects.
 fn object_end(settings: &TierSettings, log: &Log, from: Offset, limit: Offset) -> Offset {
     let is_backlog = log.estimate_bytes(from, limit) / 2 > settings.object_bytes;
     if is_backlog { log.segment_end_after(from, settings.object_bytes).min(limit) } else { limit }
@@ -71,8 +72,9 @@ impl TierHandle {
         })
     }
 
-    /// Returns the next of the objects that replace those of `view` after `earlier`, or all of them if that is `None`. Returns
-    /// `None` unless the log has all these records and the outcomes of their transactions, and agrees with `earlier`.
+    /// Returns the next of the objects that replace those of `view` after `earlier`, or all of them if that is `None`.
+    /// Returns `None` unless the log has all these records and the outcomes of their transactions, and agrees with
+    /// `earlier`.
     pub(crate) fn plan_replacement(&self, view: &TierView, earlier: Option<&TierObject>) -> Option<UploadPlan> {
         let settings = &self.partition.tiering().ok().filter(|tiering| !tiering.settings.read_only)?.settings;
         let state = self.partition.lock();

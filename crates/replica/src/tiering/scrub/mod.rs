@@ -1,5 +1,6 @@
-//! The scrubber of a tier downloads and verifies its objects in the background. It replaces a lost object while the leader's
-//! log has the records, hands the leadership to a follower that has them, and reports the loss otherwise. `docs/internals/tier.md` has the design.
+//! The scrubber of a tier downloads and verifies its objects in the background. It replaces a lost object while the
+//! leader's log has the records, hands the leadership to a follower that has them, and reports the loss otherwise.
+//! `docs/internals/tier.md` has the design.
 
 mod schedule;
 
@@ -151,8 +152,8 @@ impl TierTask {
         Ok(())
     }
 
-    /// Checks the object that has `offset`, until it is intact, replaced, expired, or known to be lost for good. Returns the
-    /// error of an object that is lost for good. Fails if the object is to be skipped.
+    /// Checks the object that has `offset`, until it is intact, replaced, expired, or known to be lost for good.
+    /// Returns the error of an object that is lost for good. Fails if the object is to be skipped.
     async fn check_object(
         &self,
         scrubber: &mut Scrubber,
@@ -194,8 +195,8 @@ impl TierTask {
         result
     }
 
-    /// Returns the end of the object that has `offset`. Returns `None` if the store fails for other calls too: an outage only
-    /// delays the pass, and uploads and reads report it.
+    /// Returns the end of the object that has `offset`. Returns `None` if the store fails for other calls too: an
+    /// outage only delays the pass, and uploads and reads report it.
     async fn end_of_unreadable(&self, offset: Offset) -> Option<Offset> {
         let tier = self.partition.tier()?.0.objects()?;
         let bucket = &*self.tiering.bucket;
@@ -210,19 +211,23 @@ impl TierTask {
         Some(listed.iter().map(|object| object.key.end).filter(|end| offset < *end).min().unwrap_or(tier.end()))
     }
 
-    /// Replaces the object with the offsets `suspect`, if it is lost indeed. Fails with that loss if this leader can't replace it.
+    /// Replaces the object with the offsets `suspect`, if it is lost indeed. Fails with that loss if this leader can't
+    /// replace it.
     async fn repair(&self, scrubber: &mut Scrubber, purpose: Purpose, suspect: Range<Offset>) -> Result<(), StepError> {
         let mut offset = suspect.start;
-        // This commit suspends local retention. The schedule lacks the loss, so its next commit resumes retention after a repair.
+        // This commit suspends local retention. The schedule lacks the loss, so its next commit resumes retention after
+        // a repair.
         let progress = with_loss(&scrubber.schedule.progress, suspect);
         self.save_scrub(scrubber, progress.clone()).await?;
-        // The tier keeps its objects meanwhile, unless they expire. A second read also rules out a fault of the transfer.
+        // The tier keeps its objects meanwhile, unless they expire. A second read also rules out a fault of the
+        // transfer.
         let _writing = self.writing.lock().await;
         let lost = match self.verify_object(purpose, &mut offset).await {
             Err(error) if error.is_loss() => error,
             result => return Ok(result?),
         };
-        // A later leader may have deleted the object. The commit proves that there is none, and brings the newest start.
+        // A later leader may have deleted the object. The commit proves that there is none, and brings the newest
+        // start.
         self.save_scrub(scrubber, progress).await?;
         if self.partition.tier().is_none_or(|(view, _)| offset < view.state.start) {
             return Ok(());
@@ -230,7 +235,8 @@ impl TierTask {
         self.replace_lost_object(&lost).await
     }
 
-    /// Verifies the object that has `offset`, from there on, and advances `offset` over all that is intact or has expired.
+    /// Verifies the object that has `offset`, from there on, and advances `offset` over all that is intact or has
+    /// expired.
     async fn verify_object(&self, purpose: Purpose, offset: &mut Offset) -> Result<(), TierError> {
         let tier = self.partition.tier().and_then(|(view, _)| view.objects());
         let Some(tier) = tier.filter(|tier| (tier.start..tier.end()).contains(offset)) else {

@@ -38,7 +38,8 @@ pub(super) struct Schedule {
     interval: Duration,
     /// The offset up to which this leader has checked for [`Purpose::LastLocalCopy`].
     present_below: Offset,
-    /// When this leader has last found the first object of [`TierScrub::lost`] to be lost. `None`: it has yet to check that one.
+    /// When this leader has last found the first object of [`TierScrub::lost`] to be lost. `None`: it has yet to check
+    /// that one.
     lost_at: Option<TimestampMs>,
     /// When this leader has last failed to read an object of [`TierScrub::unreadable`]. `None`: the first one is due.
     unreadable_at: Option<TimestampMs>,
@@ -62,7 +63,8 @@ pub(super) fn with_loss(progress: &TierScrub, offsets: Range<Offset>) -> TierScr
     TierScrub { lost: Some(known.start.min(offsets.start)..known.end.max(offsets.end)), ..progress.clone() }
 }
 
-/// Returns whether the change from `saved` to `progress` must be committed immediately. Other changes only save the next leader work.
+/// Returns whether the change from `saved` to `progress` must be committed immediately. Other changes only save the
+/// next leader work.
 pub(super) fn is_milestone(saved: &TierScrub, progress: &TierScrub) -> bool {
     let lost_start = |scrub: &TierScrub| scrub.lost.as_ref().map(|lost| lost.start);
     let state = |scrub: &TierScrub| {
@@ -173,8 +175,8 @@ impl Schedule {
         pause.min(period(self.interval))
     }
 
-    /// Does the same as [`note`](Self::note) for a check that could not read the object `found`. The pass goes on after it, and
-    /// does not count until that object is verified or has expired.
+    /// Does the same as [`note`](Self::note) for a check that could not read the object `found`. The pass goes on after
+    /// it, and does not count until that object is verified or has expired.
     pub fn note_unreadable(
         &mut self,
         (purpose, from): (Purpose, Offset),
@@ -206,8 +208,8 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_secs(80);
 
-    /// Runs a scrubber over a tier of objects with 10 offsets, from `second` until it is idle. Returns the second and the
-    /// offset of each check.
+    /// Runs a scrubber over a tier of objects with 10 offsets, from `second` until it is idle. Returns the second and
+    /// the offset of each check.
     fn run(schedule: &mut Schedule, tier: Range<i64>, lost: &[i64], mut second: i64) -> Vec<(i64, i64)> {
         let tier = Offset::new(tier.start)..Offset::new(tier.end);
         let at = |second: i64| TimestampMs::new(1000 * second);

@@ -374,7 +374,9 @@ impl Controller for Node {
                                 let snapshot = state.image.to_json().into();
                                 MetadataDelta { from_version: 0, to_version: to, snapshot, ..MetadataDelta::default() }
                             } else {
-                                MetadataDelta { from_version: from, to_version: to, records, ..MetadataDelta::default() }
+                                MetadataDelta {
+                                    from_version: from, to_version: to, records, ..MetadataDelta::default()
+                                }
                             })
                         }
                     }

@@ -15,7 +15,8 @@ fn log_of(batches: Vec<Batch>) -> Fixture {
     f
 }
 
-/// Returns a log with an aborted transaction at 2 and 3, a tombstone at 4, and a transaction with a tombstone at 5 to 7.
+/// Returns a log with an aborted transaction at 2 and 3, a tombstone at 4, and a transaction with a tombstone at 5
+/// to 7.
 fn history() -> Fixture {
     log_of(vec![
         put(&[("k", "committed"), ("gone", "secret")]),

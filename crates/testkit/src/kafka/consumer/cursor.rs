@@ -92,8 +92,8 @@ impl Cursor {
 
     /// Applies the response to OffsetForLeaderEpoch: `end` is where the position's epoch ends in the leader's log.
     ///
-    /// A position whose epoch is above the leader's is from a deleted topic of the same name. If the leader confirms it,
-    /// the consumer enters the new topic in the middle. That is returned as a jump from offset 0.
+    /// A position whose epoch is above the leader's is from a deleted topic of the same name. If the leader confirms
+    /// it, the consumer enters the new topic in the middle. That is returned as a jump from offset 0.
     pub fn on_validated(&mut self, end: Position) -> Option<Jump> {
         let Step::Validate(position) = self.step else { return None };
         if end.offset < 0 || end.epoch < 0 {

@@ -33,8 +33,9 @@ impl Leaders {
         self.partitions.get(&partition).copied()
     }
 
-    /// Applies a Metadata response that has the topic. Returns whether the client has accepted all its leaders. librdkafka
-    /// also ignores those of a topic that was created again, until their epochs reach those of the deleted one.
+    /// Applies a Metadata response that has the topic. Returns whether the client has accepted all its leaders.
+    /// librdkafka also ignores those of a topic that was created again, until their epochs reach those of the deleted
+    /// one.
     pub fn on_metadata(&mut self, topic_id: TopicId, leaders: impl IntoIterator<Item = (i32, Leader)>) -> bool {
         let is_other_topic = self.topic_id.replace(topic_id) != Some(topic_id);
         let mut is_accepted = true;

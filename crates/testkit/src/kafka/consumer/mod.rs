@@ -296,7 +296,8 @@ impl Consumer {
                     .iter()
                     .map(|(partition, found)| (*partition, Leader { broker: found.leader, epoch: found.leader_epoch }));
                 let is_accepted = self.leaders.on_metadata(TopicId::from_u128(topic.id.as_u128()), leaders);
-                // The client waits for the leader epochs of the deleted topic, with any broker. Its operator restarts it.
+                // The client waits for the leader epochs of the deleted topic, with any broker. Its operator restarts
+                // it.
                 if !is_accepted && self.history.was_deleted(&self.topic) {
                     self.leaders = Leaders::new(self.config.flavor);
                 }

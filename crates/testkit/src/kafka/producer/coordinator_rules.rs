@@ -17,7 +17,8 @@ pub enum Step {
     Abort,
 }
 
-/// A client's reaction to an error. After a broken connection or a timeout, both clients look up the coordinator and retry.
+/// A client's reaction to an error. After a broken connection or a timeout, both clients look up the coordinator and
+/// retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reaction {
     Retry,

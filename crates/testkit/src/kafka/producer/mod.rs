@@ -241,8 +241,8 @@ impl Producer {
         self.shared.state.lock().accumulator.error().cloned()
     }
 
-    /// Records [`Event::Fatal`] if the producer has a fatal error that the application did not cause. `topic`: the topic
-    /// that it writes to, by its name in the history.
+    /// Records [`Event::Fatal`] if the producer has a fatal error that the application did not cause. `topic`: the
+    /// topic that it writes to, by its name in the history.
     ///
     /// Being fenced is the application's doing if its transaction was open for the transaction timeout, or if one of
     /// its InitProducerId requests had no response and may have arrived late. It also is if another producer has the

@@ -1,8 +1,8 @@
 //! A model of a stock share consumer (KIP-932), which is a worker of a queue.
 //!
-//! It speaks version 1, and fetches only after it has worked through its last records. It asks one broker at a time like
-//! librdkafka, or prefetches from all brokers like the Java client. It never sends an acknowledgement twice. It reacts to
-//! errors as the Java client does, which forgives less.
+//! It speaks version 1, and fetches only after it has worked through its last records. It asks one broker at a time
+//! like librdkafka, or prefetches from all brokers like the Java client. It never sends an acknowledgement twice. It
+//! reacts to errors as the Java client does, which forgives less.
 
 mod heartbeats;
 mod session;

@@ -44,8 +44,8 @@ impl<'a> Session<'a> {
         Self { application, member, topic_id, connection, epoch: 0, partitions, unsent, leader_epochs }
     }
 
-    /// Asks this broker for its leader epochs. Stock clients don't, but a response to ShareFetch does not tell them, and
-    /// reports of the oracle name them.
+    /// Asks this broker for its leader epochs. Stock clients don't, but a response to ShareFetch does not tell them,
+    /// and reports of the oracle name them.
     pub async fn learn_leader_epochs(&mut self) -> Result<(), SessionLost> {
         let name = &*self.member.coordinator.topic;
         let topic = MetadataRequestTopic::default().with_name(Some(text(name).into()));
@@ -64,8 +64,8 @@ impl<'a> Session<'a> {
         self.unsent.entry(partition).or_default().insert(offset, (delivery, decision));
     }
 
-    /// Sends the waiting acknowledgements, and acquires records of `wanted`. The request names only the partitions that are
-    /// new in the session, or that have acknowledgements.
+    /// Sends the waiting acknowledgements, and acquires records of `wanted`. The request names only the partitions that
+    /// are new in the session, or that have acknowledgements.
     pub async fn fetch(&mut self, wanted: &BTreeSet<i32>, max_records: i32) -> Result<Vec<PartitionData>, SessionLost> {
         let sent = std::mem::take(&mut self.unsent);
         let named: BTreeSet<i32> = wanted.difference(&self.partitions).chain(sent.keys()).copied().collect();

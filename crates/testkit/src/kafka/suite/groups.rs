@@ -124,7 +124,8 @@ impl App {
         GroupConsumer::new(cluster, self.history(), &*self.random, number, config)
     }
 
-    /// Returns whether a member whose life ends at `end` goes on. No member ends between the load and the end of the group.
+    /// Returns whether a member whose life ends at `end` goes on. No member ends between the load and the end of the
+    /// group.
     pub(super) fn lives_on(&self, group: &Group, end: Instant) -> bool {
         !group.is_done() && (self.is_stopping() || Instant::now() < end)
     }

@@ -69,7 +69,8 @@ pub struct SuiteConfig {
     pub patience: Duration,
     /// True if the admin client does not retry errors that need other settings or permissions, such as INVALID_CONFIG.
     pub fails_fast: bool,
-    /// The suite numbers its writers, readers and members from here on. Other clients of the history need lower numbers.
+    /// The suite numbers its writers, readers and members from here on. Other clients of the history need lower
+    /// numbers.
     pub first_number: u32,
 }
 

@@ -1,7 +1,7 @@
 //! Decides from the injected faults and the committed metadata which records of a partition may be lost (P1).
 //!
-//! The *holders* of a partition are the members of its ISR, ELR and last known ELR. Records may be lost only once faults
-//! have impaired the logs of all holders, and then only those that none of them has kept.
+//! The *holders* of a partition are the members of its ISR, ELR and last known ELR. Records may be lost only once
+//! faults have impaired the logs of all holders, and then only those that none of them has kept.
 //!
 //! **Example**: the holders are brokers 1 and 2, with logs up to offset 100. Broker 1 gets a new disk, which excuses
 //! nothing. If it is in the ISR again before broker 2 gets a backup that ends at 40, nothing is excused either.
@@ -25,8 +25,8 @@ pub enum Harm {
     Withheld,
     /// Files were removed under the running broker, which may restore them without leaving the ISR.
     FilesRemoved,
-    /// The broker appends to removed files, so it can lose records that it did not have at the fault. The ledger adds this to each
-    /// [`Self::FilesRemoved`], and keeps it until the files are restored.
+    /// The broker appends to removed files, so it can lose records that it did not have at the fault. The ledger adds
+    /// this to each [`Self::FilesRemoved`], and keeps it until the files are restored.
     Unlinked,
     /// Bits have flipped in a segment. This lasts until the records are repaired.
     Corrupt,

@@ -1,5 +1,5 @@
-//! A log as the files of its directory have it. The layout is that of `docs/internals/formats-on-disk.md`. The product's
-//! recovery is not used, because it is under test.
+//! A log as the files of its directory have it. The layout is that of `docs/internals/formats-on-disk.md`. The
+//! product's recovery is not used, because it is under test.
 
 use std::collections::BTreeMap;
 
@@ -188,8 +188,8 @@ impl LogImage {
         Some(format!("the offsets of the value of key {key:?}: {:?} and {:?}", own.get(key), theirs.get(key)))
     }
 
-    /// Returns whether the batch `own` of this log is the batch `theirs` of `other`. A replica that began at a log start
-    /// offset within a batch has only the rest of that batch.
+    /// Returns whether the batch `own` of this log is the batch `theirs` of `other`. A replica that began at a log
+    /// start offset within a batch has only the rest of that batch.
     fn is_same(&self, own: &BatchHeader, other: &Self, theirs: &BatchHeader) -> bool {
         let is_rest = |rest: &BatchHeader, start: Offset, whole: &BatchHeader| {
             (whole.base_offset.next()..=start).contains(&rest.base_offset)

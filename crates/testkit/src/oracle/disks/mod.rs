@@ -2,7 +2,8 @@
 //!
 //! - [`LogImage`] is a log as a disk has it, and compares logs.
 //! - [`ObjectImage`] is an object of a tier as the bucket has it.
-//! - [`ImpairmentLedger`] knows which copies of a partition the injected faults have impaired, and so which loss is excusable.
+//! - [`ImpairmentLedger`] knows which copies of a partition the injected faults have impaired, and so which loss is
+//!   excusable.
 //! - [`UnnoticedFaults`] knows which faults a broker can have missed when it deleted a log.
 //!
 //! The simulation adds their verdicts to the history, as [`Event::Destroyed`] and [`Event::WrongOnDisk`].

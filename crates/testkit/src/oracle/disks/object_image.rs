@@ -1,5 +1,5 @@
-//! An object of a tier as the bucket has it. The layout is that of `docs/internals/tier.md`. The product's reader is not
-//! used, because it is under test.
+//! An object of a tier as the bucket has it. The layout is that of `docs/internals/tier.md`. The product's reader is
+//! not used, because it is under test.
 
 use highwater_storage::sim::Files;
 use highwater_types::Offset;

@@ -1,13 +1,15 @@
 //! Decides whether a fault excuses that a broker has deleted records of which no other copy is left.
 //!
-//! A broker deletes a log on a proof that the in-sync replicas have its records. A fault on another disk explains a missing
-//! copy only if it is in the same partition, and the proof can have missed it. Each fault has an interval for that:
+//! A broker deletes a log on a proof that the in-sync replicas have its records. A fault on another disk explains a
+//! missing copy only if it is in the same partition, and the proof can have missed it. Each fault has an interval for
+//! that:
 //!
 //! - A fault that stops its broker is missed only by proofs from before it.
 //! - Corruption and removed files are missed for as long as the replica is in the ISR and counts as usable.
 //!
-//! **Example**: a bit flips on broker 2 at 10 s, and the controllers mark that replica as unusable at 14 s. Broker 1 deletes the
-//! last intact copy. That is excused if its process has run since 12 s, and is a violation if it has started at 15 s.
+//! **Example**: a bit flips on broker 2 at 10 s, and the controllers mark that replica as unusable at 14 s. Broker 1
+//! deletes the last intact copy. That is excused if its process has run since 12 s, and is a violation if it has
+//! started at 15 s.
 
 use std::time::Duration;
 

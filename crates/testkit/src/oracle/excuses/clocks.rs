@@ -2,11 +2,12 @@
 //!
 //! The writers' clock only stamps records, so its interval ends when it is right again.
 //!
-//! The cluster's time is the median of the nodes' clocks, so it takes two wrong ones to move it. A broker keeps that time until
-//! its next heartbeat, which any further fault may delay. So that interval ends only after [`QUIET`] without a fault.
+//! The cluster's time is the median of the nodes' clocks, so it takes two wrong ones to move it. A broker keeps that
+//! time until its next heartbeat, which any further fault may delay. So that interval ends only after [`QUIET`] without
+//! a fault.
 //!
-//! **Example**: two nodes have wrong clocks from 5 s to 8 s, which counts until 38 s. If a controller is killed at 20 s and
-//! restarts at 25 s, it counts until 55 s.
+//! **Example**: two nodes have wrong clocks from 5 s to 8 s, which counts until 38 s. If a controller is killed at 20 s
+//! and restarts at 25 s, it counts until 55 s.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,8 +15,8 @@ use std::time::Duration;
 use super::Interval;
 use crate::history::{Event, Timed};
 
-/// After this time without the beginning or the end of a fault, every broker has had a heartbeat. Simulated faults last up to
-/// about 13 s, and the cluster must have recovered 30 s after the last one.
+/// After this time without the beginning or the end of a fault, every broker has had a heartbeat. Simulated faults last
+/// up to about 13 s, and the cluster must have recovered 30 s after the last one.
 const QUIET: Duration = Duration::from_secs(30);
 /// The history times a fault and the send of a record in the same step of the simulation by different timers.
 const TOLERANCE: Duration = Duration::from_millis(100);

@@ -1,4 +1,5 @@
-//! Each test has an anomaly that a loss explains. It moves the loss to another time or partition, where it explains nothing.
+//! Each test has an anomaly that a loss explains. It moves the loss to another time or partition, where it explains
+//! nothing.
 
 use super::*;
 use crate::history::{CommitId, Removal, ReportedResult, ResetCause, Subscription, TransactionId, reader_of};

@@ -12,8 +12,8 @@ use crate::history::{
 };
 use crate::oracle::facts::{Facts, RecordOutcome};
 
-/// At most this many deliveries of a record reach no worker after the last one that did. Each of them takes a fault, or a
-/// worker that ends at that moment.
+/// At most this many deliveries of a record reach no worker after the last one that did. Each of them takes a fault, or
+/// a worker that ends at that moment.
 const UNSEEN_DELIVERIES_MAX: u16 = 20;
 
 /// A record in the log. The id tells it from another one that has got its offset after an excused loss.
@@ -235,8 +235,8 @@ impl<'a> Queue<'a> {
         is_start_lost || transaction.is_some_and(|id| self.facts.may_be_broken(id, Duration::MAX))
     }
 
-    /// Returns whether faults may have destroyed what the queue knew at `from` about a record, until `to`. They may have
-    /// destroyed the coordinator's log, or the record, whose state a leader then discards.
+    /// Returns whether faults may have destroyed what the queue knew at `from` about a record, until `to`. They may
+    /// have destroyed the coordinator's log, or the record, whose state a leader then discards.
     pub fn may_have_forgotten(&self, place: &Place<'a>, from: Duration, to: Duration) -> bool {
         self.facts.excuses.covers_group(self.group, from..=to) || self.may_be_lost(place, to)
     }
@@ -281,8 +281,8 @@ impl<'a> Queue<'a> {
         decided.fold(self.expiry(delivery), Duration::min)
     }
 
-    /// Returns whether the acknowledgement has certainly ended the lock of this very delivery. A confirmation alone does
-    /// not say so, because an acknowledgement names only the offset.
+    /// Returns whether the acknowledgement has certainly ended the lock of this very delivery. A confirmation alone
+    /// does not say so, because an acknowledgement names only the offset.
     pub fn took_effect(&self, place: &Place<'a>, delivery: &Delivery<'a>, acknowledgement: &Acknowledgement) -> bool {
         let Some(confirmed) = acknowledgement.confirmed else { return false };
         let is_rival = |(_, other): (&Delivery<'a>, &Acknowledgement)| {

@@ -1,8 +1,8 @@
 //! The guarantees Q1 to Q7 of queues, and P4 for queues with `read_committed`.
 //!
-//! A worker can't see the moment at which it got a lock, or at which its acknowledgement took effect. It knows only when
-//! it asked and when it had the response, and a response may be late by seconds. So the checkers report only what is
-//! wrong for every moment between the two. They also allow for deliveries whose responses were lost.
+//! A worker can't see the moment at which it got a lock, or at which its acknowledgement took effect. It knows only
+//! when it asked and when it had the response, and a response may be late by seconds. So the checkers report only what
+//! is wrong for every moment between the two. They also allow for deliveries whose responses were lost.
 
 mod content;
 mod facts;

@@ -1,7 +1,7 @@
 //! Q1, at least once: every committed record is delivered until it is finished or the log deletes it.
 //!
-//! The checker judges the records that are in the log at the end, once the queue reports no lag. So a lost or deleted record
-//! needs no excuse, and one that has taken the offset of a lost record must be delivered like any other.
+//! The checker judges the records that are in the log at the end, once the queue reports no lag. So a lost or deleted
+//! record needs no excuse, and one that has taken the offset of a lost record must be delivered like any other.
 
 use super::facts::Queue;
 use crate::oracle::{Anomaly, Violation};

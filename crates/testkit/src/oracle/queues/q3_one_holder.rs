@@ -1,8 +1,8 @@
 //! Q3, one holder: while a lock lasts, no other member gets the record. Locks outlast changes of the leader, and in an
 //! ordered queue also lost connections.
 //!
-//! Example: locks last 2 s. A worker asks at 10.0 s, is given a record at 10.3 s, and decides at 13.0 s. It certainly holds
-//! the record from 10.3 s to 12.0 s. No other worker may certainly hold it at any moment of that time.
+//! Example: locks last 2 s. A worker asks at 10.0 s, is given a record at 10.3 s, and decides at 13.0 s. It certainly
+//! holds the record from 10.3 s to 12.0 s. No other worker may certainly hold it at any moment of that time.
 
 use super::facts::{Delivery, Queue};
 use crate::oracle::{Anomaly, Violation};

@@ -1,5 +1,5 @@
-//! Q4, key order: an ordered queue delivers a record only after all earlier records of its key in the partition are durably
-//! finished. A key may see the offsets 10, 10, 12, but never 10, 12, 10.
+//! Q4, key order: an ordered queue delivers a record only after all earlier records of its key in the partition are
+//! durably finished. A key may see the offsets 10, 10, 12, but never 10, 12, 10.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,8 @@ pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {
     for place in all {
         let Some(key) = queue.sent(place).and_then(|sent| sent.key) else { continue };
         let earlier = by_key.entry((place.partition, key)).or_default();
-        // The first delivery is the one that can be too early. After a loss, newer records take the offsets before this one.
+        // The first delivery is the one that can be too early. After a loss, newer records take the offsets before this
+        // one.
         if let Some(delivery) = queue.deliveries_of(place).first()
             && !queue.may_be_lost(place, Duration::MAX)
             && let Some(why) = earlier.iter().rev().find_map(|other| why_unfinished(queue, &kept, other, delivery))

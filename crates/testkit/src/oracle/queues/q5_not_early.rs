@@ -1,8 +1,8 @@
 //! Q5, not early: no record is delivered before its delivery time, or during the back-off after a confirmed release.
 //!
-//! Due times go by the cluster's time. One wrong clock or a late heartbeat can set that back for a moment, and never ahead.
-//! That excuses a short back-off after a release at such a moment, but no delivery before a record's delivery time.
-//! Two wrong clocks can also set it ahead. That excuses both, for the records that wait meanwhile.
+//! Due times go by the cluster's time. One wrong clock or a late heartbeat can set that back for a moment, and never
+//! ahead. That excuses a short back-off after a release at such a moment, but no delivery before a record's delivery
+//! time. Two wrong clocks can also set it ahead. That excuses both, for the records that wait meanwhile.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use super::facts::{Acknowledgement, Delivery, Queue};
 use crate::history::{Decision, QueueRules};
 use crate::oracle::{Anomaly, Violation};
 
-/// Clocks have a resolution of one millisecond, and a broker learns the cluster's time from a message that takes some more.
+/// Clocks have a resolution of one millisecond, and a broker learns the cluster's time from a message that takes some
+/// more.
 const TOLERANCE: Duration = Duration::from_millis(20);
 
 pub fn check(queue: &Queue<'_>, violations: &mut Vec<Violation>) {

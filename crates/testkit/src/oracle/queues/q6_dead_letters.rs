@@ -1,4 +1,5 @@
-//! Q6, dead letters: if the queue has a dead-letter topic, each rejected or exhausted record arrives there at least once.
+//! Q6, dead letters: if the queue has a dead-letter topic, each rejected or exhausted record arrives there at least
+//! once.
 //!
 //! Like Q1, this is judged for the records that are in the log at the end.
 

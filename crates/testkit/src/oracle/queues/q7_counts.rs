@@ -1,5 +1,5 @@
-//! Q7, counts: no delivery count exceeds the limit, and each delivery that a worker sees has a higher one. Only the last count
-//! may repeat, after a change of the leader.
+//! Q7, counts: no delivery count exceeds the limit, and each delivery that a worker sees has a higher one. Only the
+//! last count may repeat, after a change of the leader.
 
 use super::facts::Queue;
 use crate::oracle::{Anomaly, Violation};

@@ -1,5 +1,5 @@
-//! Histories of the queue `q` on partition 0 of topic `t`. The record at an offset has that number, and one second passes
-//! between two events.
+//! Histories of the queue `q` on partition 0 of topic `t`. The record at an offset has that number, and one second
+//! passes between two events.
 
 use std::time::Duration;
 

@@ -78,8 +78,8 @@ impl Application {
         self.queue.record(QueueEvent::Outcome { delivery, error, in_same_session });
     }
 
-    /// Waits until the worker's life is over. Workers come and go only during the load. After [`Ending::Vanish`], the caller
-    /// has to drop its connections immediately.
+    /// Waits until the worker's life is over. Workers come and go only during the load. After [`Ending::Vanish`], the
+    /// caller has to drop its connections immediately.
     pub async fn ending(&self) -> Ending {
         let queue = &self.queue;
         tokio::select! {

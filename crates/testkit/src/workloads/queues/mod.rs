@@ -76,8 +76,8 @@ struct Shared {
 }
 
 impl Queue {
-    /// Prepares a queue. No other writer or reader of the history may have `first_number` or the next number. `patience` is
-    /// the time for each step before and after the load.
+    /// Prepares a queue. No other writer or reader of the history may have `first_number` or the next number.
+    /// `patience` is the time for each step before and after the load.
     pub fn new(plan: QueuePlan, history: &History, seed: u64, first_number: u32, patience: Duration) -> Self {
         let history = history.clone();
         let random = SeededEntropy::new(seed);
@@ -123,7 +123,8 @@ impl Queue {
         retry(*patience, || admin.alter_group_configs(name, plan.group_configs())).await?;
         self.record(QueueEvent::Created(plan.rules.clone()));
         if plan.rules.starts_at_latest {
-            // A worker fetches from the empty topic, and leaves. The group must remember that it begins at offset 0 (T70).
+            // A worker fetches from the empty topic, and leaves. The group must remember that it begins at offset 0
+            // (T70).
             let visitor = client.queue_worker(QueueConfig::new(&**name, [&**name]))?;
             let _ = self.wait_until(client, FIRST_FETCH_MAX, |_| true).await;
             visitor.close().await;
@@ -131,9 +132,9 @@ impl Queue {
         Ok(())
     }
 
-    /// Writes until `stopping` is true, which the caller sets once all faults are over. Then waits until the lag is 0, and
-    /// reads everything back. Returns the sign of progress that the history must have. `env`: that of `client`, whose clock
-    /// must be right at the time of the call.
+    /// Writes until `stopping` is true, which the caller sets once all faults are over. Then waits until the lag is 0,
+    /// and reads everything back. Returns the sign of progress that the history must have. `env`: that of `client`,
+    /// whose clock must be right at the time of the call.
     ///
     /// # Errors
     /// If a step takes longer than `patience`.
@@ -177,8 +178,8 @@ impl Queue {
         Ok(signal)
     }
 
-    /// Runs one worker after the other, from the beginning of the load until the queue has no lag. Dropping the future kills
-    /// the worker.
+    /// Runs one worker after the other, from the beginning of the load until the queue has no lag. Dropping the future
+    /// kills the worker.
     ///
     /// # Panics
     /// If the Rust client fails with an error that a retry can't help.
@@ -204,8 +205,8 @@ impl Queue {
         }
     }
 
-    /// Waits until the queue has a start offset in all partitions, and `holds` is true for all of them. The error says what
-    /// was found last.
+    /// Waits until the queue has a start offset in all partitions, and `holds` is true for all of them. The error says
+    /// what was found last.
     async fn wait_until(
         &self,
         client: &Client,

@@ -9,8 +9,8 @@ use highwater_types::share::dead_letter;
 
 use crate::history::{QueueRules, Removal};
 
-/// A limit that no record reaches. Without dead letters, only such a limit lets the oracle tell a record that was skipped
-/// from one that has used up its deliveries.
+/// A limit that no record reaches. Without dead letters, only such a limit lets the oracle tell a record that was
+/// skipped from one that has used up its deliveries.
 const LIMIT_OUT_OF_REACH: u16 = 100;
 const DEFAULT_WINDOW: (u32, u32) = (2_000, 100_000);
 

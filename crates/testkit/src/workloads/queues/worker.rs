@@ -37,7 +37,9 @@ impl Application {
                     Err(error) if is_caused_by_administrator(self.queue.history(), name, error.code()) => {
                         break Ending::Close;
                     }
-                    Err(error) => self.queue.history().fail_client(&format!("worker {} can't go on: {error}", self.number)),
+                    Err(error) => self.queue.history().fail_client(
+                        &format!("worker {} can't go on: {error}", self.number)
+                    ),
                 },
             }
         };

@@ -1,5 +1,5 @@
-//! A member of the subscribers' group that uses all of the Rust client: it drops polls and commits, pauses partitions, and
-//! commits in each possible way.
+//! A member of the subscribers' group that uses all of the Rust client: it drops polls and commits, pauses partitions,
+//! and commits in each possible way.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,7 +15,8 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-/// Only a renewal shows that an operator has released or rejected a record, so long locks are renewed more often than they need.
+/// Only a renewal shows that an operator has released or rejected a record, so long locks are renewed more often than
+/// they need.
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 const KEY_VARIABLE: &str = "HIGHWATER_KEY";
