@@ -6,8 +6,8 @@
 //! - Each connection has an allowance of [`ALLOWANCE_BYTES`]. So ordinary requests take no lock, and never wait for
 //!   other connections.
 //! - A message that does not fit takes a share of a [`Budget`](highwater_transport::Budget), which grows as the message
-//!   arrives. Its stream waits while the budget has no room. The connection is closed if it sends too slowly while
-//!   others wait.
+//!   arrives. Its stream waits while the budget, or its user's share of it, has no room. The connection is closed if it
+//!   sends too slowly while others wait.
 //!
 //! **No deadlock**
 //! - One message at a time may exceed the budget, so half-received messages do not wait for each other.
@@ -26,6 +26,7 @@ use futures::future::BoxFuture;
 use highwater_broker::clients::Clients;
 use highwater_proto::status_from_error;
 use highwater_proto::vectored::PREFIX_BYTES;
+use highwater_security::{ClientIdentity, ShareOwner};
 use highwater_transport::{ConnectionInfo, ConnectionMemory, RequestShare};
 use highwater_types::{ErrorCode, RequestError};
 use http_body::Frame;
@@ -49,7 +50,9 @@ pub(crate) fn charge_request(clients: &Clients, request: http::Request<Body>) ->
     let Some(connection) = request.extensions().get::<ConnectionInfo>() else { return request };
     let memory = Arc::clone(&connection.memory);
     let counter = CallCounter::new(clients, &request);
-    request.map(|body| Body::new(ChargedBody::new(body, memory, counter)))
+    let client = request.extensions().get::<ClientIdentity>();
+    let user = client.map(|client| ShareOwner::new(&client.principal, client.address));
+    request.map(|body| Body::new(ChargedBody::new(body, memory, user, counter)))
 }
 
 /// Tracks the boundaries between the gRPC messages of a stream.
@@ -103,6 +106,7 @@ struct StreamShare {
 /// The memory that one stream is charged for.
 struct StreamCharge {
     memory: Arc<ConnectionMemory>,
+    user: Option<ShareOwner>,
     /// The stream's part of the connection's allowance.
     allowance_bytes: usize,
     /// `None` while the allowance is enough.
@@ -124,7 +128,7 @@ impl StreamCharge {
         }
         let share = self.share.get_or_insert_default();
         while !share.held.covers(bytes) {
-            if let Some(more) = ready!(share.poll_grant(cx, &self.memory, bytes))? {
+            if let Some(more) = ready!(share.poll_grant(cx, &self.memory, self.user.as_ref(), bytes))? {
                 share.held.add(more);
             }
         }
@@ -164,13 +168,14 @@ impl StreamShare {
         &mut self,
         cx: &mut Context<'_>,
         memory: &Arc<ConnectionMemory>,
+        user: Option<&ShareOwner>,
         bytes: usize,
     ) -> Poll<Result<Option<RequestShare>, Status>> {
         let had = self.held.bytes();
         let wait = match &mut self.wait {
             Some(wait) => wait,
             None => {
-                if let Some(growth) = memory.budgets.requests.try_grow(had, bytes) {
+                if let Some(growth) = memory.budgets.requests.try_grow(user, had, bytes) {
                     return Poll::Ready(Ok(Some(growth)));
                 }
                 let others = memory.requests.streams_waiting.fetch_add(1, Relaxed);
@@ -181,8 +186,9 @@ impl StreamShare {
                     return Poll::Ready(Err(status_from_error(RequestError::new(ErrorCode::Throttled, message))));
                 }
                 memory.requests.waits.fetch_add(1, Relaxed);
+                let user = user.cloned();
                 let grant = async move {
-                    let grant = waiting.0.budgets.requests.wait_for_grant(had, bytes).await;
+                    let grant = waiting.0.budgets.requests.wait_for_grant(user.as_ref(), had, bytes).await;
                     drop(waiting);
                     grant
                 };
@@ -208,8 +214,8 @@ struct ChargedBody {
 }
 
 impl ChargedBody {
-    fn new(body: Body, memory: Arc<ConnectionMemory>, counter: Option<CallCounter>) -> Self {
-        let charge = StreamCharge { memory, allowance_bytes: 0, share: None };
+    fn new(body: Body, memory: Arc<ConnectionMemory>, user: Option<ShareOwner>, counter: Option<CallCounter>) -> Self {
+        let charge = StreamCharge { memory, user, allowance_bytes: 0, share: None };
         Self { body, bounds: MessageBounds::default(), charge, counter, next_piece: None, has_message_ended: false }
     }
 }
@@ -283,9 +289,14 @@ mod tests {
 
     impl TestStream {
         fn begin(memory: &Arc<ConnectionMemory>, message_mib: usize) -> Self {
+            Self::begin_as("alice", memory, message_mib)
+        }
+
+        fn begin_as(user: &str, memory: &Arc<ConnectionMemory>, message_mib: usize) -> Self {
+            let user = Some(ShareOwner::User(highwater_security::Principal::user(user)));
             let (to_broker, pieces) = mpsc::unbounded_channel();
             to_broker.send([&[0][..], &((message_mib * MIB) as u32).to_be_bytes()].concat().into()).unwrap();
-            Self { to_broker, body: ChargedBody::new(Body::new(Pieces(pieces)), Arc::clone(memory), None) }
+            Self { to_broker, body: ChargedBody::new(Body::new(Pieces(pieces)), Arc::clone(memory), user, None) }
         }
 
         /// Sends more of the message. Returns the whole MiB that the decoder gets until the stream has to wait.
@@ -341,6 +352,17 @@ mod tests {
             }
         }
         assert_eq!((received, budgets.requests.used()), (vec![20; 4], 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_incomplete_messages_of_one_user_leave_memory_for_other_users() {
+        let budgets = budgets(64);
+        let connection = || ConnectionMemory::new(Arc::clone(&budgets));
+        let mut streams: Vec<_> = (0..12).map(|_| TestStream::begin(&connection(), 20)).collect();
+        for stream in &mut streams {
+            stream.send(10).await.unwrap();
+        }
+        assert_eq!(TestStream::begin_as("bob", &connection(), 6).send(6).await.unwrap(), 6);
     }
 
     #[tokio::test(start_paused = true)]

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use highwater_security::{Principal, ShareOwner};
 use highwater_transport::{ConnectionInfo, GuardedIo, RequestShare, TooSlow};
 use highwater_types::ErrorCode;
 use kafka_protocol::messages::ApiKey;
@@ -203,7 +204,8 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
         Some(_) => listener.config.request_bytes_max,
         None => login::REQUEST_BYTES_MAX.min(listener.config.request_bytes_max),
     };
-    let reader = FrameReader::new(reader, budget, request_bytes_max, on_wait);
+    let mut reader = FrameReader::new(reader, budget, request_bytes_max, on_wait);
+    reader.set_user(ShareOwner::new(login.principal().unwrap_or(&Principal::anonymous()), peer));
     let handshake = Duration::from_millis(listener.api.config.limits.handshake_ms);
     let idle = Duration::from_millis(listener.config.idle_ms);
     let number = listener.api.records.next_reader();
@@ -397,6 +399,7 @@ impl Connection {
             && let Some(connection) = self.unauthenticated.take()
         {
             connection.note_user(user).map_err(ConnectionError::UserLimit)?;
+            self.reader.set_user(ShareOwner::new(user, self.client.peer));
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
+use highwater_security::ShareOwner;
 use highwater_transport::{Budget, RequestShare};
 use kafka_protocol::protocol::StrBytes;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -121,6 +122,8 @@ type OnWait = Box<dyn Fn() + Send>;
 pub(crate) struct FrameReader<R> {
     io: R,
     budget: Budget,
+    /// The user whose share of the budget the frames take.
+    user: ShareOwner,
     on_wait: OnWait,
     frame_bytes_max: usize,
     /// The received part of the current frame, and whatever was received behind it.
@@ -142,6 +145,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self {
             io,
             budget,
+            user: ShareOwner::Address(None),
             on_wait,
             frame_bytes_max,
             buffer: BytesMut::new(),
@@ -151,6 +155,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             last_progress: Instant::now(),
             pace_checked: (Instant::now(), 0),
         }
+    }
+
+    /// Charges further bytes to the share of `user`.
+    pub(crate) fn set_user(&mut self, user: ShareOwner) {
+        self.user = user;
     }
 
     /// Changes the length that a frame may have.
@@ -194,13 +203,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     let whole = LENGTH_BYTES + length;
                     let arrived = self.buffer.len();
                     if arrived >= whole {
-                        self.reserve(length).await;
+                        self.reserve(length, true).await;
                         let frame = self.take_frame(length);
                         return Ok(Some(frame.ok_or(FrameError::Truncated)?));
                     }
                     let target = buffer_target(whole, arrived, self.previous_length);
                     if whole > STEP_BYTES_MIN {
-                        self.reserve(target).await;
+                        self.reserve(target, false).await;
                     }
                     target
                 }
@@ -226,13 +235,15 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         length.map(Some).ok_or(FrameError::Length { stated, max: self.frame_bytes_max })
     }
 
-    /// Waits until the budget grants the current frame `bytes` in total.
-    async fn reserve(&mut self, bytes: usize) {
+    /// Waits until the budget grants the current frame `bytes` in total. What a complete frame still needs is not
+    /// charged to its user, so small requests do not pay for that.
+    async fn reserve(&mut self, bytes: usize, is_complete: bool) {
         if self.share.held.covers(bytes) {
             return;
         }
         let reserved = self.share.held.bytes();
-        let at_once = if self.pending_grant.is_none() { self.budget.try_grow(reserved, bytes) } else { None };
+        let user = (!is_complete).then_some(&self.user);
+        let at_once = if self.pending_grant.is_none() { self.budget.try_grow(user, reserved, bytes) } else { None };
         let grant = match at_once {
             Some(growth) => growth,
             None => {
@@ -241,7 +252,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 self.share.queued_since.get_or_insert_with(Instant::now);
                 let pending = self.pending_grant.get_or_insert_with(|| {
                     on_wait();
-                    Box::pin(async move { budget.wait_for_grant(reserved, bytes).await })
+                    let user = user.cloned();
+                    Box::pin(async move { budget.wait_for_grant(user.as_ref(), reserved, bytes).await })
                 });
                 let grant = pending.await;
                 self.pending_grant = None;
@@ -382,6 +394,41 @@ mod tests {
             .await
             .expect("the budget has memory for an ordinary frame");
         assert_eq!(read.unwrap().unwrap().rest.len(), BUDGET / 2 - FIXED_HEADER_BYTES);
+    }
+
+    /// Returns whether another user than that of [`reader`] can send small, ordinary and large frames without waiting.
+    async fn another_user_can_send(budget: &Budget) -> bool {
+        let (mut ours, theirs) = duplex(8 << 20);
+        let mut reader = reader(theirs, budget);
+        reader.set_user(ShareOwner::User(highwater_security::Principal::user("bob")));
+        for length in [100, BUDGET / 2, 3 * BUDGET] {
+            ours.write_all(&frame(length)).await.unwrap();
+            if tokio::time::timeout(Duration::from_secs(1), reader.next()).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_incomplete_frames_of_one_user_leave_memory_for_other_users() {
+        let budget = Budget::new(32 * BUDGET);
+        let _large = half_received(&budget, 8, 6 * BUDGET).await;
+        let _ordinary = half_received(&budget, 64, BUDGET / 2).await;
+        assert!(another_user_can_send(&budget).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_complete_frames_of_one_user_leave_memory_for_other_users() {
+        let budget = Budget::new(32 * BUDGET);
+        let mut unanswered = Vec::new();
+        for _ in 0..64 {
+            let (mut ours, theirs) = duplex(4 << 20);
+            ours.write_all(&frame(BUDGET)).await.unwrap();
+            let mut reader = reader(theirs, &budget);
+            unanswered.extend(tokio::time::timeout(Duration::from_millis(1), reader.next()).await);
+        }
+        assert!(another_user_can_send(&budget).await);
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use highwater_env::{ByteShare, Charge, FairBytes};
+use highwater_security::ShareOwner;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The number of bytes that one permit of a budget stands for.
@@ -16,8 +18,11 @@ const ORDINARY_BYTES: usize = 1 << 20;
 /// `ORDINARY_BYTES`, all requests that have not fully arrived can take three quarters of the budget at most. So a
 /// few large requests that arrive slowly leave room for ordinary ones (T57).
 ///
-/// Example: the budget is 256 MiB, and ten clients each send a request of 60 MiB over slow connections. Together
-/// these requests hold at most 192 MiB, and the first MiB of each. Ordinary requests share the other 54 MiB.
+/// Each user has a share of the budget, and of the part for large requests. A request waits for its user's shares
+/// before it enters a queue that all users have in common.
+///
+/// Example: the budget is 256 MiB, and Alice sends a hundred requests of 60 MiB over slow connections. They hold at
+/// most 192 MiB, of which 144 MiB are beyond their first MiB. The other 64 MiB are left to other users.
 #[derive(Clone)]
 pub struct Budget {
     permits: Arc<Semaphore>,
@@ -25,6 +30,8 @@ pub struct Budget {
     /// Permits for the bytes beyond [`ORDINARY_BYTES`] of requests that have not fully arrived.
     large: Arc<Semaphore>,
     large_max: u32,
+    /// The users' shares of `permits`, and of `large`.
+    by_user: Arc<[FairBytes<ShareOwner>; 2]>,
     /// The single permit of [`overdraft`](Self::overdraft).
     overdraft: Arc<Semaphore>,
     /// The number of requests that wait in [`grow`](Self::grow).
@@ -40,6 +47,11 @@ pub struct RequestShare {
     permit: Option<OwnedSemaphorePermit>,
     /// The permits for large requests that have not fully arrived.
     while_incomplete: Option<OwnedSemaphorePermit>,
+    /// What the request takes of its user's share. A complete request keeps it, because a client can make it wait for
+    /// long, for example behind a JoinGroup request.
+    of_user: Vec<Charge<ShareOwner>>,
+    /// What `while_incomplete` takes of the user's share for large requests.
+    of_user_while_incomplete: Vec<Charge<ShareOwner>>,
     /// Set if the request may exceed the budget: see [`Budget::overdraft`].
     overdraft: Option<OwnedSemaphorePermit>,
 }
@@ -60,16 +72,21 @@ impl RequestShare {
         self.bytes = self.bytes.max(more.bytes);
         merge(&mut self.permit, more.permit);
         merge(&mut self.while_incomplete, more.while_incomplete);
+        self.of_user.extend(more.of_user);
+        self.of_user_while_incomplete.extend(more.of_user_while_incomplete);
         merge(&mut self.overdraft, more.overdraft);
     }
 
     /// Notes that the whole request has arrived, so that other large ones may begin.
     pub fn complete(&mut self) {
         self.while_incomplete = None;
+        self.of_user_while_incomplete.clear();
     }
 
-    /// Passes the share on to the owner of the request's records.
+    /// Passes the share on to the owner of the request's records. They no longer count for their user, who has a quota
+    /// for them. So a single user can fill the whole budget with records.
     pub fn take_permit(&mut self) -> Option<OwnedSemaphorePermit> {
+        self.of_user.clear();
         self.permit.take()
     }
 }
@@ -80,6 +97,15 @@ fn merge(to: &mut Option<OwnedSemaphorePermit>, more: Option<OwnedSemaphorePermi
         (to @ None, more) => *to = more,
         (Some(_), None) => {}
     }
+}
+
+/// Returns the share of `user` in `pool`, and the bytes of `permits`. Returns `None` if there is nothing to charge.
+fn user_share(
+    pool: &FairBytes<ShareOwner>,
+    user: Option<&ShareOwner>,
+    permits: u32,
+) -> Option<(ByteShare<ShareOwner>, usize)> {
+    user.filter(|_| permits > 0).map(|user| (pool.share(user.clone()), permits as usize * PERMIT_BYTES))
 }
 
 /// Counts a request as waiting until this is dropped.
@@ -101,6 +127,7 @@ impl Budget {
             permits_max,
             large: Arc::new(Semaphore::new(large_max as usize)),
             large_max,
+            by_user: Arc::new([permits_max, large_max].map(|permits| FairBytes::new(permits as usize * PERMIT_BYTES))),
             overdraft: Arc::new(Semaphore::new(1)),
             waiting: Arc::default(),
         }
@@ -122,34 +149,52 @@ impl Budget {
         Arc::clone(&self.permits).try_acquire_many_owned(self.permits_for(bytes)).ok()
     }
 
-    /// Takes what a request needs in addition when it grows from `had` to `bytes`. Returns `None` if there is no room
-    /// now.
-    pub fn try_grow(&self, had: usize, bytes: usize) -> Option<RequestShare> {
+    /// Takes what a request of `user` needs in addition when it grows from `had` to `bytes`. Returns `None` if there is
+    /// no room now. Without a `user`, no user's share is charged, which is cheaper.
+    pub fn try_grow(&self, user: Option<&ShareOwner>, had: usize, bytes: usize) -> Option<RequestShare> {
         let (all, large) = self.permits_to_grow(had, bytes);
-        let while_incomplete = Arc::clone(&self.large).try_acquire_many_owned(large).ok()?;
-        let permit = Arc::clone(&self.permits).try_acquire_many_owned(all).ok()?;
-        Some(RequestShare { bytes, permit: Some(permit), while_incomplete: Some(while_incomplete), overdraft: None })
+        let mut growth = RequestShare { bytes, ..RequestShare::default() };
+        let [of_all, of_large] = &*self.by_user;
+        if let Some((share, bytes)) = user_share(of_large, user, large) {
+            growth.of_user_while_incomplete.push(share.has_room(bytes).then(|| share.charge(bytes))?);
+        }
+        if let Some((share, bytes)) = user_share(of_all, user, all) {
+            growth.of_user.push(share.has_room(bytes).then(|| share.charge(bytes))?);
+        }
+        growth.while_incomplete = Some(Arc::clone(&self.large).try_acquire_many_owned(large).ok()?);
+        growth.permit = Some(Arc::clone(&self.permits).try_acquire_many_owned(all).ok()?);
+        Some(growth)
     }
 
     /// Takes the same as [`try_grow`](Self::try_grow), and waits for room. Several requests that have a share and
     /// need more may wait for each other forever, so the caller must wait for [`overdraft`](Self::overdraft) as
     /// well.
-    pub async fn grow(&self, had: usize, bytes: usize) -> Option<RequestShare> {
+    pub async fn grow(&self, user: Option<&ShareOwner>, had: usize, bytes: usize) -> Option<RequestShare> {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let _waiting = WaitingCount(Arc::clone(&self.waiting));
         let (all, large) = self.permits_to_grow(had, bytes);
-        // The order matters. A large request that waits for the first permit is not yet in the queue for the second,
-        // so it does not delay ordinary requests.
-        let while_incomplete = Arc::clone(&self.large).acquire_many_owned(large).await.ok()?;
-        let permit = Arc::clone(&self.permits).acquire_many_owned(all).await.ok()?;
-        Some(RequestShare { bytes, permit: Some(permit), while_incomplete: Some(while_incomplete), overdraft: None })
+        let mut growth = RequestShare { bytes, ..RequestShare::default() };
+        let [of_all, of_large] = &*self.by_user;
+        // The order matters. A request that waits at one step is not yet in the queues of the later ones. So it delays
+        // no other user while it waits for its user's share, and no ordinary request while it waits for `large`.
+        if let Some((share, bytes)) = user_share(of_large, user, large) {
+            share.wait_for_room(bytes).await;
+            growth.of_user_while_incomplete.push(share.charge(bytes));
+        }
+        if let Some((share, bytes)) = user_share(of_all, user, all) {
+            share.wait_for_room(bytes).await;
+            growth.of_user.push(share.charge(bytes));
+        }
+        growth.while_incomplete = Some(Arc::clone(&self.large).acquire_many_owned(large).await.ok()?);
+        growth.permit = Some(Arc::clone(&self.permits).acquire_many_owned(all).await.ok()?);
+        Some(growth)
     }
 
     /// Waits until a request may grow from `had` to `bytes`, within the budget or by the overdraft.
-    pub async fn wait_for_grant(&self, had: usize, bytes: usize) -> RequestShare {
+    pub async fn wait_for_grant(&self, user: Option<&ShareOwner>, had: usize, bytes: usize) -> RequestShare {
         tokio::select! {
             biased;
-            growth = self.grow(had, bytes) => growth.expect("the semaphores are never closed"),
+            growth = self.grow(user, had, bytes) => growth.expect("the semaphores are never closed"),
             // A request that has no share blocks no other, so it does not need the overdraft.
             overdraft = self.overdraft(), if had > 0 => RequestShare { overdraft, ..RequestShare::default() },
         }

@@ -165,7 +165,7 @@ async fn a_large_request_that_does_not_arrive_is_closed_for_one_that_waits_for_i
             slow.send(DATA, stream, &vec![0; MIB]).await;
         }
     }
-    eventually(|| test.parts.connections.budgets.requests.used() == 2 * MIB).await;
+    eventually(|| test.parts.connections.budgets.requests.used() >= MIB).await;
 
     assert_eq!(test.produce_to(tp, Acks::All, batch(&["ordinary"])).await.error, None);
     let large = batch(&[&"x".repeat(MIB / 2)]).repeat(10);
