@@ -224,13 +224,7 @@ impl MeteredClient<'_> {
     }
 
     fn charge_amount(&self, key: QuotaKey, amount: f64, now: Duration) -> Duration {
-        let mut state = self.meter.state.lock();
-        let Some(Quota { rate, scope }) = state.quotas.quota(key, self.user.name(), self.client_id) else {
-            return Duration::ZERO;
-        };
-        let user = (scope != QuotaScope::User).then(|| ShareOwner::new(&self.user, self.address));
-        let wait = state.bucket(self.sharers(key, scope), user, rate, now).take(rate, amount, now);
-        drop(state);
+        let wait = self.with_bucket(key, now, |bucket, rate| bucket.take(rate, amount, now)).unwrap_or_default();
         if !wait.is_zero() {
             self.meter.note_delay(key, &self.user, self.address, self.client_id);
         }
@@ -246,15 +240,28 @@ impl MeteredClient<'_> {
         quota.map_or(usize::MAX, |quota| (quota.rate as usize).max(1))
     }
 
-    /// Fails if the client has to wait before it may create or delete further partitions (KIP-599).
-    pub(crate) fn check_mutations(&self, now: Duration) -> Result<(), RequestError> {
+    /// Charges the client for partitions that it is about to create or delete. Fails and charges nothing if it has to
+    /// wait first (KIP-599). Both are one step, so that parallel requests see each other's charges.
+    pub(crate) fn try_charge_mutations(&self, partitions: usize, now: Duration) -> Result<(), RequestError> {
         let key = QuotaKey::ControllerMutationRate;
-        let wait = self.charge(key, 0, now);
-        if wait.is_zero() {
-            return Ok(());
-        }
+        let taken = self.with_bucket(key, now, |bucket, rate| bucket.try_take(rate, partitions as f64, now));
+        let Some(Err(wait)) = taken else { return Ok(()) };
+        self.meter.note_delay(key, &self.user, self.address, self.client_id);
         let message = format!("{}; try again in {} ms", used_up(key), wait.as_millis());
         Err(RequestError::new(ErrorCode::Throttled, message))
+    }
+
+    /// Takes back a charge for what the client has not used.
+    pub(crate) fn refund(&self, key: QuotaKey, amount: usize, now: Duration) {
+        self.with_bucket(key, now, |bucket, _| bucket.refund(amount as f64));
+    }
+
+    /// Calls `work` with the client's bucket and its rate. Returns `None` if the client has no such quota.
+    fn with_bucket<T>(&self, key: QuotaKey, now: Duration, work: impl FnOnce(&mut TokenBucket, f64) -> T) -> Option<T> {
+        let mut state = self.meter.state.lock();
+        let Quota { rate, scope } = state.quotas.quota(key, self.user.name(), self.client_id)?;
+        let user = (scope != QuotaScope::User).then(|| ShareOwner::new(&self.user, self.address));
+        Some(work(state.bucket(self.sharers(key, scope), user, rate, now), rate))
     }
 
     fn sharers(&self, key: QuotaKey, scope: QuotaScope) -> Sharers {
@@ -493,11 +500,12 @@ mod tests {
         let key = QuotaKey::ControllerMutationRate;
         let meter = meter(&[(&[("user", Some("alice"))], key, 0.5)]);
         let alice = meter.client(&user("alice"), "").unwrap();
-        assert_eq!(alice.check_mutations(seconds(0)), Ok(()));
-        alice.charge(key, 6, seconds(0));
-        let rejected = alice.check_mutations(seconds(0)).unwrap_err();
+        assert_eq!(alice.try_charge_mutations(100, seconds(0)), Ok(()));
+        alice.refund(key, 100, seconds(0));
+        assert_eq!(alice.try_charge_mutations(6, seconds(0)), Ok(()));
+        let rejected = alice.try_charge_mutations(1, seconds(0)).unwrap_err();
         assert_eq!(rejected.code, ErrorCode::Throttled);
         assert!(rejected.message.contains("2000 ms"), "{}", rejected.message);
-        assert_eq!(alice.check_mutations(seconds(2)), Ok(()));
+        assert_eq!(alice.try_charge_mutations(1, seconds(2)), Ok(()));
     }
 }

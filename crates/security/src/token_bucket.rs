@@ -49,6 +49,11 @@ impl TokenBucket {
         Ok(())
     }
 
+    /// Returns tokens that were taken for a request that has failed.
+    pub fn refund(&mut self, tokens: f64) {
+        self.used = (self.used - tokens).max(0.0);
+    }
+
     /// Returns whether the bucket is full. It then says no more than a new one, and can be dropped.
     pub fn is_full(&mut self, rate: f64, now: Duration) -> bool {
         self.refill(rate, now);

@@ -6,11 +6,15 @@ use std::time::Duration;
 use highwater_metadata::TopicState;
 use highwater_replica::Clock;
 use highwater_security::QuotaKey;
-use highwater_types::{RequestError, TopicId};
+use highwater_types::{Outcome, RequestError, TopicId};
 
 use super::admin::{AdminRequests, AlterTopic, CreateTopic, TopicToDelete};
 use crate::access::Caller;
 use crate::quotas::MeteredClient;
+
+/// The most partitions that are charged before a change. A client keeps that charge if it does not wait for the
+/// response, and an absurd number must not lock it out forever.
+const ADVANCE_CHARGE_MAX: usize = 10_000;
 
 /// Carries out the changes of one request to topics, and charges its client for the partitions.
 pub struct PartitionQuota<'a> {
@@ -35,15 +39,29 @@ impl<'a> PartitionQuota<'a> {
     }
 
     pub async fn create_topic(&self, caller: &Caller, topic: CreateTopic) -> Result<TopicState, RequestError> {
-        let counts = !topic.validate_only;
-        self.meter(counts, self.admin.create_topic(caller, topic), |created| created.partitions.len()).await
+        let expected = (!topic.validate_only).then(|| self.partitions_of_new(&topic));
+        self.meter(expected, self.admin.create_topic(caller, topic), |created| created.partitions.len()).await
+    }
+
+    /// Returns the number of partitions that creating `topic` is expected to add.
+    fn partitions_of_new(&self, topic: &CreateTopic) -> usize {
+        let image = self.admin.link.image();
+        if image.topic_by_name(&topic.name).is_some() {
+            return 0;
+        }
+        let of_controller = || self.admin.link.status().borrow().topic_defaults.as_ref().map(|it| it.partitions);
+        match (topic.assignments.len(), topic.partitions) {
+            (0, 0) => image.cluster_configs.default_partitions().or_else(of_controller).unwrap_or(1) as usize,
+            (assigned, stated) => assigned.max(stated as usize),
+        }
     }
 
     pub async fn alter_topic(&self, caller: &Caller, change: AlterTopic) -> Result<TopicState, RequestError> {
         let counts = !change.validate_only && (change.partitions != 0 || !change.new_partitions.is_empty());
         let before = self.admin.link.image().topic_by_name(&change.name).map_or(0, |topic| topic.partitions.len());
         let added = |altered: &TopicState| altered.partitions.len().saturating_sub(before);
-        self.meter(counts, self.admin.alter_topic(caller, change), added).await
+        let expected = (change.partitions as usize).saturating_sub(before).max(change.new_partitions.len());
+        self.meter(counts.then_some(expected), self.admin.alter_topic(caller, change), added).await
     }
 
     pub async fn delete_topic(&self, caller: &Caller, topic: TopicToDelete) -> Result<TopicId, RequestError> {
@@ -53,7 +71,7 @@ impl<'a> PartitionQuota<'a> {
             TopicToDelete::Id(id, _) => image.topic(*id),
         };
         let partitions = known.map_or(0, |known| known.partitions.len());
-        self.meter(true, self.admin.delete_topic(caller, topic), |_| partitions).await
+        self.meter(Some(partitions), self.admin.delete_topic(caller, topic), |_| partitions).await
     }
 
     /// Returns how long the client has to wait after this request. `None`: it is not told to wait, because it could
@@ -62,23 +80,34 @@ impl<'a> PartitionQuota<'a> {
         (!self.may_reject || self.has_rejected.load(Ordering::Relaxed)).then(|| self.charge(0))
     }
 
-    /// Runs `change`. If it `counts`, checks the quota before, and charges for the `partitions` of its result.
+    /// Runs `change`. Charges for the `expected` partitions before, so that parallel changes can't bypass the quota,
+    /// and corrects that by the `partitions` of the result. `None`: the change does not count.
     async fn meter<T>(
         &self,
-        counts: bool,
+        expected: Option<usize>,
         change: impl Future<Output = Result<T, RequestError>>,
         partitions: impl FnOnce(&T) -> usize,
     ) -> Result<T, RequestError> {
-        if let Some(client) = self.client.as_ref().filter(|_| counts && self.may_reject) {
+        let (Some(client), Some(expected)) = (&self.client, expected) else { return change.await };
+        let charged = expected.min(ADVANCE_CHARGE_MAX);
+        if self.may_reject {
             client
-                .check_mutations(self.clock.now())
+                .try_charge_mutations(charged, self.clock.now())
                 .inspect_err(|_| self.has_rejected.store(true, Ordering::Relaxed))?;
+        } else {
+            self.charge(charged);
         }
-        let changed = change.await?;
-        if counts {
-            self.charge(partitions(&changed));
+        let result = change.await;
+        let used = match &result {
+            Ok(changed) => partitions(changed),
+            Err(error) if error.outcome == Outcome::Unknown => charged,
+            Err(_) => 0,
+        };
+        match used.checked_sub(charged) {
+            Some(more) => _ = self.charge(more),
+            None => client.refund(QuotaKey::ControllerMutationRate, charged - used, self.clock.now()),
         }
-        Ok(changed)
+        result
     }
 
     fn charge(&self, partitions: usize) -> Duration {

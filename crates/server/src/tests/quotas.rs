@@ -2,10 +2,17 @@
 
 use std::time::Duration;
 
+use highwater_broker::quotas::QuotaMeter;
+use highwater_broker::requests::{Caller, CreateTopic, PartitionQuota};
+use highwater_metadata::{ClusterImage, QuotaChange, Record};
 use highwater_proto::v1::Acks;
-use highwater_security::{QuotaEntity, QuotaKey};
+use highwater_security::{QuotaEntity, QuotaKey, QuotaValue};
+use highwater_storage::sim::SimDisk;
+use highwater_types::ErrorCode;
 
 use super::harness::*;
+use super::whole::start_alone;
+use crate::tests::link::fake::Fake;
 
 #[tokio::test]
 async fn a_producer_that_has_used_up_its_quota_gets_its_response_and_is_not_read_any_more() {
@@ -43,4 +50,27 @@ async fn a_consumer_that_has_used_up_its_quota_gets_its_records_and_is_not_read_
     let mut second_stream = test.consumer().await;
     second_stream.send(fetch_request(3, Duration::ZERO, &[(tp, 1)])).await;
     second_stream.expect_no_response().await;
+}
+
+#[tokio::test]
+async fn parallel_creations_of_topics_share_the_quota_and_failed_ones_are_refunded() {
+    let fake = Fake::start(1).await;
+    let node = start_alone(&fake, SimDisk::new(1)).await;
+    let mut image = ClusterImage::default();
+    let value = Some(QuotaValue::new(0.01).unwrap());
+    let change = QuotaChange { entity: QuotaEntity::User(None), key: QuotaKey::ControllerMutationRate, value };
+    image.replay(&Record::QuotaChanged(change)).unwrap();
+    let meter = QuotaMeter::default();
+    meter.apply(&image.quotas);
+    let api = node.handle.api();
+    let caller = Caller { is_node: false, ..Caller::local() };
+    let quota = PartitionQuota::new(&api.admin, &api.clock, meter.client(&caller, ""), true);
+    let create = async |name: &str| {
+        let topic = CreateTopic { name: name.to_owned(), partitions: 2, replication_factor: 1, ..Default::default() };
+        quota.create_topic(&caller, topic).await.err().map(|error| error.code)
+    };
+    assert_eq!(create("not valid").await, Some(ErrorCode::InvalidTopicName));
+    let errors = futures::future::join_all(["a", "b", "c"].map(|name| create(name))).await;
+    assert_eq!(errors, [None, Some(ErrorCode::Throttled), Some(ErrorCode::Throttled)]);
+    node.stop().await;
 }
