@@ -160,15 +160,33 @@ impl<'a> AdminChange<'a> {
         Description::of_command(command, image).map(|description| Self::described(caller, description)).transpose()
     }
 
-    /// Writes the line. Returns the result, for the client.
+    /// Writes the line. Returns the result, for the client. An error whose outcome is known means that nothing was
+    /// changed, so its line is shortened.
     pub fn end<T>(mut self, result: Result<T, RequestError>) -> Result<T, RequestError> {
         self.outcome_is_known = true;
         match &result {
             Ok(_) => self.log("done", None),
             Err(error) if error.outcome == Outcome::Unknown => self.log("unknown", Some(&error.message)),
-            Err(error) => self.log("failed", Some(&error.message)),
+            Err(error) => {
+                self.description.shorten();
+                self.log("failed", Some(&error.message));
+            }
         }
         result
+    }
+
+    /// Writes the line of a change whose items have a result each. It names the first error.
+    pub fn end_items<'r>(mut self, results: impl Iterator<Item = &'r Result<(), RequestError>> + Clone) {
+        let has_changed = |result: &Result<(), RequestError>| {
+            result.as_ref().err().is_none_or(|error| error.outcome == Outcome::Unknown)
+        };
+        match results.clone().find_map(|result| result.as_ref().err()) {
+            Some(error) if error.outcome != Outcome::Unknown && results.clone().any(has_changed) => {
+                self.outcome_is_known = true;
+                self.log("failed", Some(&error.message));
+            }
+            error => _ = self.end(error.cloned().map_or(Ok(()), Err)),
+        }
     }
 
     fn log(&self, outcome: &str, reason: Option<&str>) {
@@ -201,6 +219,12 @@ impl Drop for AdminChange<'_> {
 }
 
 impl Description {
+    /// Makes the description fit into one short line.
+    fn shorten(&mut self) {
+        self.resource = shorten_item(&self.resource);
+        self.details = self.details.as_deref().map(shorten_item);
+    }
+
     fn of_command(command: &AdminCommand, image: &ClusterImage) -> Option<Self> {
         if command.is_validate_only() {
             return None;
@@ -293,7 +317,7 @@ impl Description {
 }
 
 /// Describes each distinct item once, with `separator` between them. Clients choose how often they repeat an item.
-fn list<T>(items: impl IntoIterator<Item = T>, separator: &str, describe: impl Fn(T) -> String) -> String {
+pub(crate) fn list<T>(items: impl IntoIterator<Item = T>, separator: &str, describe: impl Fn(T) -> String) -> String {
     let mut seen = BTreeSet::new();
     let described = items.into_iter().map(|item| shorten_item(&describe(item)));
     described.filter(|item| seen.insert(item.clone())).collect::<Vec<_>>().join(separator)
@@ -395,12 +419,19 @@ pub(crate) fn partition_name(image: &ClusterImage, tp: TopicPartition) -> String
     }
 }
 
-/// Returns the names of partitions, each with an offset: `orders-3 at 42`.
+/// Returns the name of each distinct partition that exists.
+pub(crate) fn partition_names(image: &ClusterImage, partitions: &[TopicPartition]) -> String {
+    let known: BTreeSet<_> = partitions.iter().filter(|tp| image.partition(**tp).is_some()).collect();
+    list(known, ", ", |tp| partition_name(image, *tp))
+}
+
+/// Returns the name of each distinct partition that exists, with the last of its offsets: `orders-3 at 42`.
 pub(crate) fn partition_offsets(
     image: &ClusterImage,
     offsets: impl IntoIterator<Item = (TopicPartition, Offset)>,
 ) -> String {
-    list(offsets, ", ", |(tp, offset)| format!("{} at {offset}", partition_name(image, tp)))
+    let known: BTreeMap<_, _> = offsets.into_iter().filter(|(tp, _)| image.partition(*tp).is_some()).collect();
+    list(known, ", ", |(tp, offset)| format!("{} at {offset}", partition_name(image, tp)))
 }
 
 #[cfg(test)]
@@ -473,6 +504,17 @@ mod tests {
         let items: Vec<&str> = lines.iter().flat_map(|(resource, _)| resource.split_terminator("; ")).collect();
         assert_eq!((items.len(), items[0], items[2001]), (2002, "a", "topic-1999"));
         assert!(items[1].starts_with("retention.ms=0") && items[1].ends_with("01"));
+    }
+
+    #[test]
+    fn a_failed_change_has_one_short_line() {
+        let long = list(0..10_000, ", ", |number| number.to_string());
+        let mut description = Description { action: "alter topic", resource: long.clone(), details: Some(long) };
+        description.shorten();
+        let [(resource, Some(details))] = lines(&description.resource, description.details.as_deref())[..] else {
+            panic!("there are several lines");
+        };
+        assert!(resource.len() + details.len() < 3 * ITEM_BYTES_MAX);
     }
 
     #[test]

@@ -20,8 +20,11 @@ use highwater_types::{
 use tokio::time::Instant;
 
 use super::{Caller, ConnectionNumber, CoordinatorRequests, names, unexpected_response};
-use crate::audit::{AUDIT_BACKLOG, AdminChange, OUTSIDE_COMMIT, partition_name, partition_offsets};
+use crate::audit::{AUDIT_BACKLOG, AdminChange, OUTSIDE_COMMIT, list, partition_names, partition_offsets};
 use crate::coordinator::{CallError, GroupLag};
+
+/// The action in the audit lines about removed members.
+const REMOVE_MEMBER: &str = "remove group member";
 
 /// The broker that coordinates a group or a transactional id.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -225,6 +228,9 @@ impl CoordinatorRequests {
     }
 
     /// Removes members from a group. Each has a result of its own.
+    ///
+    /// Members that are named by their instance id are written to the audit log. Static members do not leave when they
+    /// shut down, so that is how Kafka's tools remove them.
     pub async fn leave_group(
         &self,
         caller: &Caller,
@@ -232,6 +238,30 @@ impl CoordinatorRequests {
         members: Vec<LeavingMember>,
     ) -> Result<Vec<LeftMember>, RequestError> {
         self.access().check_group(caller, Operation::Read, group.as_str())?;
+        let asked = list(members.iter().filter_map(|member| member.instance.as_ref()), ", ", ToString::to_string);
+        if asked.is_empty() {
+            return self.remove_members(group, members).await;
+        }
+        let change = AdminChange::begin(caller, REMOVE_MEMBER, group.as_str())?.with_details(asked);
+        let left = match self.remove_members(group, members).await {
+            Ok(left) => left,
+            Err(error) => return change.end(Err(error)),
+        };
+        let named = || left.iter().filter_map(|left| Some((left.asked.instance.as_ref()?, &left.result)));
+        let removed = list(named().filter(|(_, result)| result.is_ok()), ", ", |(instance, _)| instance.to_string());
+        // The client gets a result for each member.
+        let _ = match named().find_map(|(_, result)| result.as_ref().err()) {
+            Some(error) if removed.is_empty() => change.end(Err(RequestError::new(error.code(), error.to_string()))),
+            _ => change.with_details(removed).end(Ok(())),
+        };
+        Ok(left)
+    }
+
+    async fn remove_members(
+        &self,
+        group: GroupId,
+        members: Vec<LeavingMember>,
+    ) -> Result<Vec<LeftMember>, RequestError> {
         match self.ask_group(&group, Request::Leave { group: group.clone(), members }).await? {
             Response::Left(members) => Ok(members),
             other => Err(unexpected_response(&other)),
@@ -247,9 +277,9 @@ impl CoordinatorRequests {
     ) -> Result<(), RequestError> {
         self.access().check_group(caller, Operation::Read, group.as_str())?;
         let name = member.instance.as_ref().map(InstanceId::as_str).or(member.member.as_ref().map(MemberId::as_str));
-        let change = AdminChange::begin(caller, "remove group member", group.as_str())?
+        let change = AdminChange::begin(caller, REMOVE_MEMBER, group.as_str())?
             .with_details(name.unwrap_or_default().to_owned());
-        change.end(self.leave_group(caller, group, vec![member]).await.and_then(|left| {
+        change.end(self.remove_members(group, vec![member]).await.and_then(|left| {
             let result = left.into_iter().try_for_each(|member| member.result);
             result.map_err(|error| RequestError::new(error.code(), error.to_string()))
         }))
@@ -263,30 +293,24 @@ impl CoordinatorRequests {
     ) -> Result<CommitResults, RequestError> {
         self.access().check_group(caller, Operation::Read, commit.group.as_str())?;
         let rejected = self.take_rejected_offsets(caller, &mut commit.offsets);
-        let reset = self.possible_reset(caller, &commit)?;
+        let reset = self.possible_reset(caller, &commit, None)?;
         let group = commit.group.clone();
         let response = self.ask_as_member(caller, &group, commit.into_request(None)).await;
         let committed = response.and_then(|response| match response {
             Response::Committed(results) => Ok(with_rejected(commit_results(results), rejected)),
             other => Err(unexpected_response(&other)),
         });
-        if let Some(reset) = reset {
-            // The client gets a result for each partition, and the log has the first failure.
-            let _ = reset.end(match &committed {
-                Ok(results) => results.iter().try_for_each(|(_, result)| result.clone()),
-                Err(error) => Err(error.clone()),
-            });
-        }
-        committed
+        end_reset(reset, committed)
     }
 
     /// Returns the change for the audit log if the commit may be an offset reset, because the client is not a member of
-    /// the group. A consumer with manually assigned partitions commits in the same way, so these lines are
-    /// rate-limited.
+    /// the group. A consumer with manually assigned partitions commits in the same way, and so does a transactional
+    /// producer without group metadata. So these lines are rate-limited.
     fn possible_reset<'a>(
         &self,
         caller: &'a Caller,
         commit: &CommitOffsets,
+        transaction: Option<&TransactionalId>,
     ) -> Result<Option<AdminChange<'a>>, RequestError> {
         let group = commit.group.as_str();
         if commit.member.is_some() || group.starts_with(PUBLISHER_PREFIX) {
@@ -296,6 +320,9 @@ impl CoordinatorRequests {
         let Some(held_back) = self.access().audit().admit_outside_commit(caller, group) else { return Ok(None) };
         let offsets = commit.offsets.iter().map(|offset| (offset.partition, offset.offset));
         let mut details = partition_offsets(&self.partitions.image(), offsets);
+        if let Some(id) = transaction {
+            details.push_str(&format!("; in a transaction of {id}"));
+        }
         if held_back > 0 {
             details.push_str(&format!("; {held_back} earlier commits were not logged"));
         }
@@ -354,8 +381,20 @@ impl CoordinatorRequests {
         self.access().check_group(caller, Operation::Read, commit.group.as_str())?;
         let rejected = self.take_rejected_offsets(caller, &mut commit.offsets);
         let partition = self.partition_of_group(&commit.group).await?;
+        let reset = self.possible_reset(caller, &commit, Some(&transactional_id))?;
         let request = commit.into_request(Some(OffsetsInTransaction { producer, connection }));
         let question = Verification { transactional_id, producer, partition, joins };
+        let committed = self.commit_verified(caller, request, question).await;
+        end_reset(reset, committed.map(|results| with_rejected(results, rejected)))
+    }
+
+    async fn commit_verified(
+        &self,
+        caller: &Caller,
+        request: Request,
+        question: Verification,
+    ) -> Result<CommitResults, RequestError> {
+        let Verification { producer, partition, .. } = question;
         let groups = &self.coordinators.groups;
         loop {
             let guard = groups.guard(partition.partition, producer).map_err(|error| self.group_error(error))?;
@@ -363,7 +402,7 @@ impl CoordinatorRequests {
             return match groups.call_guarded(partition.partition, request.clone(), caller.limited_user(), guard).await {
                 Err(CallError::Outdated) => continue,
                 Err(error) => Err(self.group_error(error)),
-                Ok(Response::Committed(results)) => Ok(with_rejected(commit_results(results), rejected)),
+                Ok(Response::Committed(results)) => Ok(commit_results(results)),
                 Ok(other) => Err(unexpected_response(&other)),
             };
         }
@@ -408,10 +447,8 @@ impl CoordinatorRequests {
         let mut permissions = self.access().topics(caller, Operation::Read);
         partitions.iter().try_for_each(|tp| permissions.check(tp.topic))?;
         self.check_partition_count(partitions.len())?;
-        let image = self.partitions.image();
-        let partition_names: Vec<String> = partitions.iter().map(|tp| partition_name(&image, *tp)).collect();
-        let change = AdminChange::begin(caller, "delete offsets", group.as_str())?;
-        let change = change.with_details(partition_names.join(", "));
+        let names = partition_names(&self.partitions.image(), &partitions);
+        let change = AdminChange::begin(caller, "delete offsets", group.as_str())?.with_details(names);
         change.end(self.delete_in_group(&group, Request::DeleteOffsets { group: group.clone(), partitions }).await)
     }
 
@@ -485,6 +522,21 @@ impl CoordinatorRequests {
         self.access().check_group(caller, Operation::Delete, group.as_str())?;
         let change = AdminChange::begin(caller, "delete group", group.as_str())?;
         change.end(self.delete_in_group(group, Request::DeleteGroup(group.clone())).await)
+    }
+}
+
+/// Writes the audit line of a commit, if it has one. Returns `committed`.
+fn end_reset(
+    reset: Option<AdminChange<'_>>,
+    committed: Result<CommitResults, RequestError>,
+) -> Result<CommitResults, RequestError> {
+    match (reset, committed) {
+        (None, committed) => committed,
+        (Some(reset), Err(error)) => reset.end(Err(error)),
+        (Some(reset), Ok(results)) => {
+            reset.end_items(results.iter().map(|(_, result)| result));
+            Ok(results)
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use highwater_types::share::QueueStatus;
 use highwater_types::{GroupId, MemberEpoch, Offset, RequestError, TopicId, TopicPartition};
 
 use super::{Caller, CommitResults, CoordinatorRequests, unexpected_response};
-use crate::audit::{AdminChange, partition_offsets};
+use crate::audit::{AdminChange, list, partition_offsets};
 
 impl CoordinatorRequests {
     /// Lets a member join a share group, stay in it or leave it, and returns its assignment. Fails if the caller may
@@ -93,8 +93,8 @@ impl CoordinatorRequests {
         let mut permissions = self.access().topics(caller, Operation::Read);
         topics.iter().try_for_each(|topic| permissions.check(*topic))?;
         let image = self.partitions.image();
-        let names: Vec<&str> = topics.iter().filter_map(|topic| Some(image.topic(*topic)?.name.as_str())).collect();
-        let change = AdminChange::begin(caller, "delete queue offsets", group.as_str())?.with_details(names.join(", "));
+        let names = list(topics.iter().filter_map(|topic| image.topic(*topic)), ", ", |topic| topic.name.to_string());
+        let change = AdminChange::begin(caller, "delete queue offsets", group.as_str())?.with_details(names);
         change.end(self.ask_share(caller, &group, ShareRequest::DeleteOffsets(topics)).await.map(|_| ()))
     }
 }

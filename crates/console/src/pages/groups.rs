@@ -149,10 +149,12 @@ pub async fn reset(Extension(context): Extension<PageContext>, RawForm(form): Ra
     let admin = context.client().await?.admin();
     let topic_id = form.get("topic_id").parse().map_err(|_| Problem::bad_entry("Invalid topic ID."))?;
     // The audit log has the name, and the offsets are stored under the id.
-    if admin.describe_topic(topic).await.map_err(request_error)?.id != topic_id {
+    let known = admin.describe_topic(topic).await.map_err(request_error)?;
+    if known.id != topic_id {
         return Err(Problem::bad_entry(format!("The topic {topic} has another ID. It may have been created again.")));
     }
-    let details: Vec<String> = offsets.iter().map(|(partition, at)| format!("{topic}-{partition} at {at}")).collect();
+    let existing = offsets.iter().filter(|(partition, _)| known.partition(**partition).is_some());
+    let details: Vec<String> = existing.map(|(partition, at)| format!("{topic}-{partition} at {at}")).collect();
     let change = AdminChange::begin(&context.caller, "reset offsets", id)?.with_details(details.join(", "));
     change.end(apply_reset(&admin, id, topic, topic_id, offsets).await.map_err(request_error))?;
     Ok(Redirect::to(&link("/group", &[("id", id), ("reset", "1")])))

@@ -33,7 +33,7 @@ async fn start(fake: &Fake, id: u32, brokers: u32) -> Node {
 }
 
 /// Finds the coordinator of group "g".
-async fn find_coordinator(node: &Node) -> u32 {
+pub(super) async fn find_coordinator(node: &Node) -> u32 {
     let request = || v1::FindCoordinatorRequest { kind: CoordinatorKind::Group.into(), key: "g".into() };
     ask_until_ready(|| async { coordinator(node).find_coordinator(request()).await }).await.unwrap().broker_id
 }
@@ -41,7 +41,7 @@ async fn find_coordinator(node: &Node) -> u32 {
 static CALLER: LazyLock<Caller> = LazyLock::new(Caller::local);
 
 /// Sends a request until the coordinator has loaded, as a client does.
-async fn send_until_ready<T, F>(mut send: impl FnMut() -> F) -> Result<T, RequestError>
+pub(super) async fn send_until_ready<T, F>(mut send: impl FnMut() -> F) -> Result<T, RequestError>
 where
     F: Future<Output = Result<T, RequestError>>,
 {
@@ -52,11 +52,11 @@ where
     ask_until_ready(send).await.map_err(RequestError::from)
 }
 
-fn requests(node: &Node) -> &CoordinatorRequests {
+pub(super) fn requests(node: &Node) -> &CoordinatorRequests {
     &node.handle.api().coordinator
 }
 
-fn group() -> GroupId {
+pub(super) fn group() -> GroupId {
     GroupId::new("g").unwrap()
 }
 
@@ -64,7 +64,7 @@ fn member(id: &str) -> MemberId {
     MemberId::new(id).unwrap()
 }
 
-fn joining(id: &str) -> JoinRequest {
+pub(super) fn joining(id: &str) -> JoinRequest {
     JoinRequest {
         group: group(),
         member: names::optional_member_id(id).unwrap(),
@@ -86,7 +86,7 @@ async fn try_join(node: &Node, request: JoinRequest) -> Result<JoinResult, Reque
     send_until_ready(|| requests(node).join_group(&CALLER, request.clone())).await
 }
 
-async fn join(node: &Node, request: JoinRequest) -> JoinReply {
+pub(super) async fn join(node: &Node, request: JoinRequest) -> JoinReply {
     match try_join(node, request).await.unwrap() {
         JoinResult::Joined(response) => response,
         other => panic!("{other:?}"),

@@ -1,6 +1,7 @@
 //! Tests of a broker in one process. Clients use real gRPC, and the disk is simulated.
 
 mod access;
+mod audit;
 mod bad_file;
 mod classic;
 mod client;

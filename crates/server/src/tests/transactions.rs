@@ -22,7 +22,9 @@ use crate::tests::link::fake::Fake;
 pub(super) type Producer = v1::InitProducerIdResponse;
 
 /// Starts a broker, and creates a topic. Also creates a producer for each transactional id in `ids`.
-async fn start_with_producers<const N: usize>(ids: [&str; N]) -> (Fake, Node, TopicPartition, [Producer; N]) {
+pub(super) async fn start_with_producers<const N: usize>(
+    ids: [&str; N],
+) -> (Fake, Node, TopicPartition, [Producer; N]) {
     let fake = Fake::start(1).await;
     let node = start_alone(&fake, SimDisk::new(1)).await;
     let tp = fake.create_topic("data", &[1], &[]);
