@@ -19,10 +19,9 @@ INVALID_REGULAR_EXPRESSION = 128
 def pattern(number):
     """Returns a pattern that no other member has.
 
-    Every other one is nearly the largest that brokers allow, and that only for a few members. The rest are nearly the
-    largest that they allow for any number of members.
+    Every other one is large, which brokers allow only for a few members. They allow the rest for any number of members.
     """
-    return f"matched-.*|other-{number}-" + ("[a-z0-9]{1,1000}x" * 6 if number // GROUPS % 2 else "[a-z0-9]{1,230}")
+    return f"matched-.*|other-{number}-" + ("[a-z0-9]{1,1000}-" * 3 if number // GROUPS % 2 else "[a-z0-9]{1,230}")
 
 
 def compact(text):

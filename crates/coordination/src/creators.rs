@@ -1,50 +1,195 @@
-//! Shares a shard's limit on groups or transactional ids among users.
+//! Limits the memory of a shard's groups or transactional ids, and shares its limits among users.
 //!
-//! A user can create another id while it has fewer than three times as many as are free. Example: the limit is 1,000.
-//! The first user can create 750 groups, and a second one 188.
+//! Each id is charged to the user who has created it, whoever makes it grow. An id without a creator, such as one of a
+//! mirror, is charged to the first user who makes it grow. [`fits_share`] has the rule for the shares.
 //!
-//! The creators are not stored. The ids that a shard has loaded from its log count against the limit, and for no user.
+//! The shard reports the size of each id. The driver asks [`Creators::admit`] before it passes a request to the shard,
+//! and writes [`Creators::take_unsaved`] afterwards. So the next coordinator knows the creators too.
+//!
+//! A request is judged by an estimate, and charged with its result. So one request can exceed a limit, for example by
+//! the partitions that a new member is assigned. Further growth is then rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use highwater_security::ShareOwner;
+use highwater_security::{ShareOwner, fits_share};
+use prost::Message;
 
-use crate::NewId;
+use crate::{CoordinatorRecord, Growth, Write};
 
-const HELD_PER_FREE: usize = 3;
-/// The least time between two searches for ids that have been deleted, if a user has its share.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// The least number of new ids between two searches otherwise.
-const SEARCH_IDS_MIN: usize = 1024;
+const BYTES_SETTING: &str = "limits.bytes_per_coordinator_max";
+/// The most records in one write, which is one batch.
+const RECORDS_MAX: usize = 500;
 
-/// The ids that each user has created in one shard.
-#[derive(Debug, Default)]
+/// The key of a creator's record. It has none of the fields of the other keys in either internal topic.
+#[derive(Clone, PartialEq, Message)]
+struct Key {
+    #[prost(string, optional, tag = "15")]
+    id: Option<String>,
+}
+
+/// An unauthenticated creator has no `principal`.
+#[derive(Clone, PartialEq, Message)]
+struct Value {
+    #[prost(string, optional, tag = "1")]
+    principal: Option<String>,
+    #[prost(string, optional, tag = "2")]
+    address: Option<String>,
+}
+
+/// The reason why a request may not create an id, or make it grow.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LimitReached {
+    #[error(
+        "{id:?} can't be created: this user has reached its share of {setting}; reuse existing ids, delete those that \
+         are not used, or raise that setting"
+    )]
+    ShareOfIds { id: String, setting: &'static str },
+    #[error(
+        "{id:?} can't be created or grow: its user has {held} bytes in this coordinator, and has reached its share of \
+         {BYTES_SETTING}; delete groups that are not used, or raise that setting"
+    )]
+    ShareOfBytes { id: String, held: usize },
+    #[error(
+        "{id:?} can't be created or grow: its coordinator has {found} bytes, and {BYTES_SETTING} allows {max}; delete \
+         groups that are not used, or raise that setting"
+    )]
+    Bytes { id: String, found: usize, max: usize },
+}
+
+#[derive(Debug, Clone, Default)]
+struct Entry {
+    /// Zero: the id does not exist.
+    bytes: usize,
+    creator: Option<ShareOwner>,
+    /// Whether the log has a record of the creator.
+    is_stored: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Usage {
+    ids: usize,
+    bytes: usize,
+}
+
+/// The size and the creator of each id in one shard.
+#[derive(Debug, Clone)]
 pub struct Creators {
-    /// The sets also have ids that were deleted since the last search, or whose requests have failed.
-    ids: BTreeMap<ShareOwner, BTreeSet<Box<str>>>,
-    /// The number of ids that can be added before the next search.
-    until_search: usize,
-    next_search: Duration,
+    bytes_max: usize,
+    bytes: usize,
+    ids: BTreeMap<Box<str>, Entry>,
+    users: BTreeMap<ShareOwner, Usage>,
+    /// The ids whose creator has to be written to the log, or deleted from it.
+    unsaved: BTreeSet<Box<str>>,
 }
 
 impl Creators {
-    /// Counts `new` for `user`. Returns false if the user has its share. `exists` says whether the shard has an id.
-    pub fn admit(&mut self, now: Duration, user: ShareOwner, new: &NewId<'_>, exists: impl Fn(&str) -> bool) -> bool {
-        let share = new.free.saturating_mul(HELD_PER_FREE);
-        let has_share = |this: &Self| this.ids.get(&user).is_some_and(|ids| ids.len() >= share);
-        if self.until_search == 0 || (has_share(self) && now >= self.next_search) {
-            self.ids.values_mut().for_each(|ids| ids.retain(|id| exists(id)));
-            self.ids.retain(|_, ids| !ids.is_empty());
-            self.until_search = self.ids.values().map(BTreeSet::len).sum::<usize>().max(SEARCH_IDS_MIN);
-            self.next_search = now + SEARCH_INTERVAL;
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, bytes: 0, ids: BTreeMap::new(), users: BTreeMap::new(), unsaved: BTreeSet::new() }
+    }
+
+    /// Checks whether a request of `user` may cause `growth`. `None`: a node sends the request.
+    pub fn admit(&mut self, user: Option<&ShareOwner>, growth: &Growth<'_>) -> Result<(), LimitReached> {
+        let id = || growth.id.to_owned();
+        let free = self.bytes_max.saturating_sub(self.bytes);
+        if growth.bytes > free {
+            return Err(LimitReached::Bytes { id: id(), found: self.bytes, max: self.bytes_max });
         }
-        if has_share(self) {
-            return false;
+        let creator = self.ids.get(growth.id).and_then(|entry| entry.creator.as_ref());
+        let Some(charged) = creator.or(user) else { return Ok(()) };
+        let held = self.users.get(charged).copied().unwrap_or_default();
+        // A shard that has no id left rejects the request itself.
+        if let Some(new) = growth.new.as_ref().filter(|new| new.free > 0 && !fits_share(held.ids, 1, new.free)) {
+            return Err(LimitReached::ShareOfIds { id: id(), setting: new.setting });
         }
-        self.until_search -= 1;
-        self.ids.entry(user).or_default().insert(new.id.into());
-        true
+        if !fits_share(held.bytes, growth.bytes, free) {
+            return Err(LimitReached::ShareOfBytes { id: id(), held: held.bytes });
+        }
+        if creator.is_none() {
+            self.update(growth.id, |entry| entry.creator = user.cloned());
+        }
+        Ok(())
+    }
+
+    /// Returns records that store new creators, and delete those of ids that do not exist. The driver appends and
+    /// replays them, and calls again until there are none.
+    pub fn take_unsaved(&mut self) -> Option<Write> {
+        let mut records = Vec::new();
+        while records.len() < RECORDS_MAX
+            && let Some(id) = self.unsaved.pop_first()
+        {
+            let Some(entry) = self.ids.get(&id) else { continue };
+            if entry.bytes == 0 && !entry.is_stored {
+                // The request that was admitted has failed.
+                self.update(&id, |entry| entry.creator = None);
+                continue;
+            }
+            let value = entry.creator.as_ref().filter(|_| entry.bytes > 0).map(|creator| match creator {
+                ShareOwner::User(principal) => Value { principal: Some(principal.to_string()), address: None },
+                ShareOwner::Address(address) => Value { principal: None, address: address.map(|ip| ip.to_string()) },
+            });
+            let key = Key { id: Some(id.into()) }.encode_to_vec().into();
+            records.push(CoordinatorRecord { key, value: value.map(|value| value.encode_to_vec().into()) });
+        }
+        (!records.is_empty()).then_some(Write { transaction_of: None, records })
+    }
+
+    /// Applies a record that is not one of the shard's own. Ignores it unless it is that of a creator.
+    pub(crate) fn replay(&mut self, record: &CoordinatorRecord) -> Result<(), String> {
+        let Ok(Key { id: Some(id) }) = Key::decode(&*record.key) else { return Ok(()) };
+        let creator = record.value.as_deref().map(parse_creator).transpose()?;
+        self.update(&id, |entry| (entry.is_stored, entry.creator) = (creator.is_some(), creator));
+        Ok(())
+    }
+
+    /// Notes that a part of the state of `id` had `before` bytes, and has `after` now.
+    pub(crate) fn resize(&mut self, id: &str, before: usize, after: usize) {
+        if before != after {
+            self.update(id, |entry| entry.bytes = entry.bytes + after - before);
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn update(&mut self, id: &str, change: impl FnOnce(&mut Entry)) {
+        let (id, mut entry) = self.ids.remove_entry(id).unwrap_or_else(|| (id.into(), Entry::default()));
+        self.bytes -= entry.bytes;
+        if let Some(creator) = &entry.creator
+            && let Some(usage) = self.users.get_mut(creator)
+        {
+            *usage = Usage { ids: usage.ids - 1, bytes: usage.bytes - entry.bytes };
+            if usage.ids == 0 {
+                self.users.remove(creator);
+            }
+        }
+        change(&mut entry);
+        self.bytes += entry.bytes;
+        if let Some(creator) = &entry.creator {
+            let usage = self.users.entry(creator.clone()).or_default();
+            *usage = Usage { ids: usage.ids + 1, bytes: usage.bytes + entry.bytes };
+        }
+        if entry.creator.is_some() && (entry.bytes == 0 || !entry.is_stored) {
+            self.unsaved.insert(id.clone());
+        } else {
+            self.unsaved.remove(&id);
+        }
+        if entry.bytes > 0 || entry.creator.is_some() {
+            self.ids.insert(id, entry);
+        }
+    }
+}
+
+fn parse_creator(value: &[u8]) -> Result<ShareOwner, String> {
+    let text = |error: &dyn std::fmt::Display| format!("its creator can't be decoded: {error}");
+    match Value::decode(value).map_err(|error| text(&error))? {
+        Value { principal: Some(principal), .. } => {
+            principal.parse().map(ShareOwner::User).map_err(|error| text(&error))
+        }
+        Value { address, .. } => {
+            address.map(|address| address.parse()).transpose().map(ShareOwner::Address).map_err(|error| text(&error))
+        }
     }
 }
 
@@ -53,39 +198,45 @@ mod tests {
     use highwater_security::Principal;
 
     use super::*;
+    use crate::NewId;
 
     const LIMIT: usize = 1000;
 
-    /// Creates as many ids as `user` may, and returns their number.
-    fn create_all(creators: &mut Creators, existing: &mut BTreeSet<String>, user: &str, now: Duration) -> usize {
-        let before = existing.len();
-        while existing.len() < LIMIT {
-            let id = format!("{user}-{}", existing.len());
-            let new = NewId { id: &id, free: LIMIT - existing.len(), setting: "" };
-            if !creators.admit(now, ShareOwner::User(Principal::user(user)), &new, |id| existing.contains(id)) {
-                break;
-            }
-            existing.insert(id);
+    fn save(creators: &mut Creators) {
+        while let Some(write) = creators.take_unsaved() {
+            write.records.iter().for_each(|record| creators.replay(record).unwrap());
         }
-        existing.len() - before
+    }
+
+    /// Creates as many ids as `user` may, and returns their number.
+    fn create_all(creators: &mut Creators, user: &str) -> usize {
+        let (before, owner) = (creators.ids.len(), ShareOwner::User(Principal::user(user)));
+        loop {
+            let id = format!("{user}-{}", creators.ids.len());
+            let new = Some(NewId { free: LIMIT - creators.ids.len(), setting: "" });
+            if creators.admit(Some(&owner), &Growth { id: &id, bytes: 1, new }).is_err() {
+                return creators.ids.len() - before;
+            }
+            creators.resize(&id, 0, 1);
+            save(creators);
+        }
     }
 
     #[test]
     fn a_user_leaves_ids_for_others_and_gets_its_deleted_ones_back() {
-        let (mut creators, mut existing) = (Creators::default(), BTreeSet::new());
-        assert_eq!(create_all(&mut creators, &mut existing, "alice", Duration::ZERO), 750);
-        assert_eq!(create_all(&mut creators, &mut existing, "bob", Duration::ZERO), 188);
-        existing.retain(|id| id.starts_with("bob"));
-        assert_eq!(create_all(&mut creators, &mut existing, "alice", SEARCH_INTERVAL), 609);
+        let mut creators = Creators::new(usize::MAX / 2);
+        assert_eq!(create_all(&mut creators, "alice"), 750);
+        assert_eq!(create_all(&mut creators, "bob"), 188);
+        (0..750).for_each(|number| creators.resize(&format!("alice-{number}"), 1, 0));
+        save(&mut creators);
+        assert_eq!(create_all(&mut creators, "alice"), 609);
     }
 
     #[test]
-    fn ids_that_were_never_created_are_forgotten() {
-        let mut creators = Creators::default();
-        for number in 0..10 * SEARCH_IDS_MIN {
-            let new = NewId { id: &number.to_string(), free: usize::MAX, setting: "" };
-            assert!(creators.admit(Duration::ZERO, ShareOwner::Address(None), &new, |_| false));
-        }
-        assert!(creators.ids[&ShareOwner::Address(None)].len() <= SEARCH_IDS_MIN);
+    fn an_id_that_was_never_created_is_forgotten_without_a_record() {
+        let mut creators = Creators::new(LIMIT);
+        creators.admit(Some(&ShareOwner::Address(None)), &Growth { id: "a", bytes: 1, new: None }).unwrap();
+        assert_eq!(creators.take_unsaved(), None);
+        assert!(creators.ids.is_empty() && creators.users.is_empty());
     }
 }

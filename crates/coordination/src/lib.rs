@@ -23,10 +23,10 @@ pub mod share;
 mod topics;
 pub mod transaction;
 
-pub use creators::Creators;
+pub use creators::{Creators, LimitReached};
 pub use name_pattern::{NamePattern, PatternError};
 pub use shard::{
-    CoordinatorRecord, CorruptRecord, Effects, EndMarker, NewId, Now, ProducerIdentity, RequestId, Shard, Write,
-    partition_for_id,
+    CoordinatorRecord, CorruptRecord, Effects, EndMarker, Growth, NewId, Now, ProducerIdentity, RequestId, Shard,
+    Write, partition_for_id,
 };
 pub use topics::{TopicInfo, Topics};

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use highwater_record::partition_for_key;
 use highwater_types::{LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs};
 
-use crate::Topics;
+use crate::{Creators, Topics};
 
 /// The current time on two clocks. Timers use `elapsed`, which never jumps; timestamps in records use `wall`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,14 +145,14 @@ pub trait Shard {
         request: Self::Request,
     ) -> Effects<Self::Response, Self::Error, Self::Action>;
 
-    /// Returns the group or the transactional id that `request` may create. `None`: it creates none.
-    fn new_id<'a>(&self, _request: &'a Self::Request) -> Option<NewId<'a>> {
+    /// Returns what `request` may add to the shard's state. `None`: nothing.
+    fn growth<'a>(&self, _request: &'a Self::Request) -> Option<Growth<'a>> {
         None
     }
 
-    /// Returns whether the shard has this group or transactional id.
-    fn has_id(&self, _id: &str) -> bool {
-        false
+    /// Returns the sizes and creators of the shard's ids. `None`: the shard has no limits.
+    fn creators(&mut self) -> Option<&mut Creators> {
+        None
     }
 
     /// The time (as `Now::elapsed`) at which the driver must call [`Shard::on_time`]. `None`: no timer is set.
@@ -171,10 +171,19 @@ pub trait Shard {
     }
 }
 
-/// A group or a transactional id that a shard does not have yet.
+/// What a request may add to a group or a transactional id.
 #[derive(Debug)]
-pub struct NewId<'a> {
+pub struct Growth<'a> {
     pub id: &'a str,
+    /// An estimate of the additional memory.
+    pub bytes: usize,
+    /// Only set if the shard does not have the id yet.
+    pub new: Option<NewId>,
+}
+
+/// The limit that applies to a new group or transactional id.
+#[derive(Debug)]
+pub struct NewId {
     /// The number of ids that the shard can still create.
     pub free: usize,
     /// The name of the setting that limits them.

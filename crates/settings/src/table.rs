@@ -455,6 +455,11 @@ settings! {
         /// rejected, and existing ones keep working.
         transactional_ids_per_coordinator_max: usize = 200_000, allowed 1..;
 
+        /// Maximum estimated memory of the groups in one partition of __consumer_offsets, and of the transactional ids
+        /// in one partition of __transaction_state. Beyond it, requests that add offsets, members or metadata are
+        /// rejected, and others keep working.
+        bytes_per_coordinator_max: usize = 256 << 20, allowed 1..;
+
         /// Maximum number of share sessions per broker. A queue worker has one at each broker that leads some of its
         /// partitions. Beyond it, new sessions are rejected.
         share_sessions_max: usize = 10_000, allowed 1..;
@@ -502,8 +507,9 @@ settings! {
         /// keeps the response below 4 MiB, the default limit of gRPC clients.
         records_max: usize = 100_000, allowed 1..=100_000;
 
-        /// Memory for decompressed records and unsent responses of all Read, Subscribe and Work streams. A user's
-        /// streams wait while that user holds three quarters of the memory that other users leave free.
+        /// Memory for the batches that all Read, Subscribe and Work streams have fetched. They get as much again for
+        /// decompressed records and unsent responses. A user that has three quarters of what others leave reads only
+        /// 64 KiB at a time.
         read_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Maximum bytes of buffered records for each acks level, shared among users like read_bytes_max. Beyond it,

@@ -79,6 +79,7 @@ impl Coordinators {
             timeout_ms_max: settings.transaction_timeout_max_ms,
             id_expiration: Duration::from_millis(settings.transactional_id_expiration_ms),
             ids_max: broker.limits.transactional_ids_per_coordinator_max,
+            bytes_max: broker.limits.bytes_per_coordinator_max,
         };
         let make = move || TransactionShard::new(transaction_config.clone());
         let (transactions, actions) = CoordinatorRuntime::start(
@@ -101,6 +102,7 @@ impl Coordinators {
             metadata_bytes_max: settings.offset_metadata_bytes_max,
             members_max: settings.group_members_max,
             groups_max: broker.limits.groups_per_coordinator_max,
+            bytes_max: broker.limits.bytes_per_coordinator_max,
             offsets_retention: Duration::from_millis(settings.offsets_retention_ms),
             ..GroupConfig::default()
         };

@@ -23,11 +23,8 @@ pub enum CallError<E> {
     Loading { partition: PartitionId },
     #[error("the coordinator can't serve now: topic {topic} does not exist yet; FindCoordinator creates it")]
     NoTopic { topic: &'static str },
-    #[error(
-        "{id:?} can't be created: this user has reached its share of {setting}; reuse existing ids, delete those that \
-         are not used, or raise that setting"
-    )]
-    ShareUsed { id: String, setting: &'static str },
+    #[error(transparent)]
+    Limit(highwater_coordination::LimitReached),
     /// The coordinator can't append to its partition now, or could not load its state from there.
     #[error("the coordinator can't serve now: {why}")]
     Unavailable { why: String },
@@ -63,7 +60,7 @@ impl<E> CallError<E> {
             Self::NotCoordinator { .. } | Self::Lost { .. } => Ok(ErrorCode::NotCoordinator),
             Self::Loading { .. } => Ok(ErrorCode::CoordinatorLoadInProgress),
             Self::NoTopic { .. } | Self::Unavailable { .. } => Ok(ErrorCode::CoordinatorNotAvailable),
-            Self::ShareUsed { .. } => Ok(ErrorCode::CoordinatorFull),
+            Self::Limit(_) => Ok(ErrorCode::CoordinatorFull),
             Self::Outdated => Ok(ErrorCode::ConcurrentTransactions),
             Self::Marker(rejected) => Ok(rejected.code),
             Self::Shard(error) => Err(error),
@@ -89,7 +86,7 @@ impl<E> CallError<E> {
             Self::NotCoordinator { partition, leader } => CallError::NotCoordinator { partition, leader },
             Self::Lost { partition, leader } => CallError::Lost { partition, leader },
             Self::Loading { partition } => CallError::Loading { partition },
-            Self::ShareUsed { id, setting } => CallError::ShareUsed { id, setting },
+            Self::Limit(limit) => CallError::Limit(limit),
             Self::NoTopic { topic } => CallError::NoTopic { topic },
             Self::Unavailable { why } => CallError::Unavailable { why },
             Self::Outdated => CallError::Outdated,

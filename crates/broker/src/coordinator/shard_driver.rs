@@ -60,7 +60,7 @@ type Reply<S> = (RequestId, Result<<S as Shard>::Response, <S as Shard>::Error>)
 /// A call in the queue of a shard's driver.
 pub(super) enum QueuedCall<S: Shard> {
     /// A request for the shard. If `guard` is outdated when the request's turn comes, the request is rejected.
-    /// `user` is the client whose share of the shard's ids the request uses, if it creates one.
+    /// `user` is the client who is charged for the id, if the request creates one.
     Request {
         request: S::Request,
         user: Option<ShareOwner>,
@@ -260,7 +260,6 @@ struct LoadedShard<S: Shard> {
     /// The callers whose requests were passed to the shard and have no response yet.
     waiting: BTreeMap<RequestId, Response<S::Response, S::Error>>,
     next_request_id: u64,
-    creators: Creators,
     topics: watch::Receiver<highwater_coordination::Topics>,
     /// The time (as `Now::elapsed`) before which timers must not run, because records could not be appended.
     not_before: Option<Duration>,
@@ -284,7 +283,6 @@ impl<S: Shard> LoadedShard<S> {
             held: VecDeque::new(),
             waiting: BTreeMap::new(),
             next_request_id: 0,
-            creators: Creators::default(),
             topics: driver.context.topics.subscribe(),
             not_before: None,
             topics_pending: false,
@@ -381,11 +379,11 @@ impl<S: Shard> LoadedShard<S> {
                     let _ = response.send(Err(CallError::Outdated));
                     return Ok(());
                 }
-                // A shard that has no id left rejects the request itself.
-                if let Some((user, new)) = user.zip(self.shard.new_id(&request).filter(|new| new.free > 0))
-                    && !self.creators.admit(self.now().elapsed, user, &new, |id| self.shard.has_id(id))
+                if let Some(growth) = self.shard.growth(&request)
+                    && let Some(creators) = self.shard.creators()
+                    && let Err(limit) = creators.admit(user.as_ref(), &growth)
                 {
-                    let _ = response.send(Err(CallError::ShareUsed { id: new.id.to_owned(), setting: new.setting }));
+                    let _ = response.send(Err(CallError::Limit(limit)));
                     return Ok(());
                 }
                 let request_id = RequestId(self.next_request_id);
@@ -454,7 +452,11 @@ impl<S: Shard> LoadedShard<S> {
         if written.is_ok() && !(replies.is_empty() && actions.is_empty()) {
             self.held.push_back(HeldEffects { until: self.log_end, replies, actions, marker: None });
         }
-        written
+        written?;
+        while let Some(write) = self.shard.creators().and_then(Creators::take_unsaved) {
+            self.append_and_replay(&write)?;
+        }
+        Ok(())
     }
 
     fn append_and_replay(&mut self, write: &Write) -> Result<(), MustDiscard> {

@@ -39,6 +39,7 @@ impl GroupShard {
             reach::mark(Mark::HeartbeatOvertaken);
             return Err(Error::OutdatedHeartbeat { group, member, seen, found });
         }
+        self.patterns.on_time(now.elapsed);
         let taken = self.heartbeat_in_order(now, request)?;
         let stays = self.timers.is_set(&group, Timer::Session(member.clone()));
         if found != 0 && stays {

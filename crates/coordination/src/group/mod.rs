@@ -47,6 +47,7 @@ mod record;
 mod request;
 mod shard;
 mod share;
+mod size;
 mod state;
 mod subscription;
 #[cfg(test)]

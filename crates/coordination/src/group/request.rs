@@ -30,6 +30,8 @@ pub struct GroupConfig {
     pub members_max: usize,
     /// The most groups that requests may create in one shard. A log may have more.
     pub groups_max: usize,
+    /// The most memory to which requests may make the groups of one shard grow, in bytes. A log may have more.
+    pub bytes_max: usize,
     /// The most metadata that may be committed with one offset, in bytes.
     pub metadata_bytes_max: usize,
     /// Time for which offsets are kept after the group's last member has left.
@@ -68,6 +70,7 @@ impl Default for GroupConfig {
             heartbeat_hold: Duration::from_millis(250),
             members_max: 10_000,
             groups_max: 50_000,
+            bytes_max: 256 << 20,
             metadata_bytes_max: 4096,
             offsets_retention: Duration::from_secs(7 * 24 * 3600),
             classic_session_timeout_min: Duration::from_secs(6),

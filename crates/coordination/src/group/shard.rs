@@ -12,13 +12,15 @@ use super::classic::{ClassicEffects, ClassicGroup, ClassicOperation};
 use super::history::MemberHistory;
 use super::hold::Holds;
 use super::record::{self, Change};
+use super::size::{self, Part};
 use super::state::{Group, PendingOffset, ReplayedGroup};
 use super::subscription::CompiledPatterns;
 use super::timers::{GroupTimers, Timer};
 use super::{Action, Error, GroupConfig, JoinRequest, Request, Response};
 use crate::transaction::ProducerConnections;
 use crate::{
-    CoordinatorRecord, CorruptRecord, Effects, EndMarker, NewId, Now, ProducerIdentity, RequestId, Shard, Topics, Write,
+    CoordinatorRecord, CorruptRecord, Creators, Effects, EndMarker, Growth, NewId, Now, ProducerIdentity, RequestId,
+    Shard, Topics, Write,
 };
 
 type GroupEffects = Effects<Response, Error, Action>;
@@ -51,6 +53,9 @@ pub struct GroupShard {
     pub(super) lease_renewed_at: Option<Duration>,
     /// The number of records in the stored windows of all share groups.
     pub(super) share_records: usize,
+    pub(super) creators: Creators,
+    /// The bytes with which [`Self::resize_classic`] has charged each group.
+    pub(super) classic_bytes: BTreeMap<GroupId, usize>,
     next_retention: Option<Duration>,
     /// See [`Shard::set_last_foreign_write`]. `None`: not known.
     last_foreign_write: Option<Duration>,
@@ -73,6 +78,8 @@ impl From<ClassicEffects> for GroupEffects {
 impl GroupShard {
     pub fn new(config: GroupConfig) -> Self {
         Self {
+            creators: Creators::new(config.bytes_max),
+            classic_bytes: BTreeMap::new(),
             config,
             groups: BTreeMap::new(),
             classic: BTreeMap::new(),
@@ -106,11 +113,17 @@ impl GroupShard {
             self.holds.note_change(&id);
         }
         let entry = self.groups.entry(id.clone()).or_default();
+        let part = Part::of(&change);
+        let bytes_before = entry.bytes_with(&part);
         match (change, transaction_of) {
             (Change::Group(value), _) => {
                 (entry.group.epoch, entry.group.empty_since) = value.unwrap_or_default();
             }
-            (Change::Classic(value), _) => entry.classic = value,
+            (Change::Classic(value), _) => {
+                // If the live group is equal, its members are shared, so that their metadata is in memory only once.
+                let live = self.classic.get(&id).map(ClassicGroup::to_stored);
+                entry.classic = if live == value { live } else { value };
+            }
             (Change::FirstPartitions(value), _) => entry.group.first_partitions = value,
             (Change::ShareGroup(names), _) => {
                 entry.group.is_share = names.is_some();
@@ -133,8 +146,12 @@ impl GroupShard {
             }
             (Change::Offset(tp, value), _) => entry.set_offset(position, tp, value),
         }
+        self.creators.resize(id.as_str(), bytes_before, entry.bytes_with(&part));
         if entry.is_blank() {
             self.groups.remove(&id);
+        }
+        if matches!(part, Part::Classic) {
+            self.resize_classic(&id);
         }
         self.update_unrecorded(&id);
     }
@@ -172,7 +189,7 @@ impl GroupShard {
             Request::Share(group, request) if request.may_create_group() => group,
             _ => return None,
         };
-        (!self.has_id(group.as_str())).then_some(group)
+        (!self.groups.contains_key(group) && !self.classic.contains_key(group)).then_some(group)
     }
 
     /// Runs an operation on a classic group. Begins a new one if there is none in memory. Returns the operation's
@@ -330,14 +347,22 @@ impl Shard for GroupShard {
                 self.apply(offset, group, change, transaction_of);
                 Ok(())
             }
-            Ok(None) => Ok(()),
+            Ok(None) => self.creators.replay(record).map_err(|problem| CorruptRecord { offset, problem }),
             Err(problem) => Err(CorruptRecord { offset, problem }),
         }
     }
 
     fn replay_marker(&mut self, _: Offset, marker: EndMarker) {
-        for entry in self.groups.values_mut() {
+        for (id, entry) in &mut self.groups {
+            let Some(pending) = entry.pending.get(&marker.producer.id) else { continue };
+            let partitions: Vec<_> = pending.keys().copied().collect();
+            let bytes = |entry: &ReplayedGroup| {
+                let offsets: usize = partitions.iter().map(|tp| entry.offset_bytes(tp)).sum();
+                if entry.is_blank() { 0 } else { size::GROUP + offsets }
+            };
+            let before = bytes(entry);
             entry.end_transaction(marker.producer.id, marker.commit);
+            self.creators.resize(id.as_str(), before, bytes(entry));
         }
         let removed: Vec<_> = self.groups.extract_if(.., |_, entry| entry.is_blank()).collect();
         removed.iter().for_each(|(id, _)| self.update_unrecorded(id));
@@ -380,12 +405,17 @@ impl Shard for GroupShard {
         write_only(self.topic_change_records(None))
     }
 
-    fn handle(&mut self, now: Now, request_id: RequestId, request: Request) -> GroupEffects {
+    fn handle(&mut self, now: Now, request_id: RequestId, mut request: Request) -> GroupEffects {
         if let Err(error) = self.check_group_type(&request).and_then(|()| self.check_group_count(&request)) {
             return Effects { replies: vec![(request_id, Err(error))], ..Effects::default() };
         }
+        size::detach_from_buffer(&mut request);
+        let resized = match &request {
+            Request::Join(JoinRequest { group, .. }) | Request::Leave { group, .. } => Some(group.clone()),
+            _ => None,
+        };
         let is_translated = self.is_translated(&request);
-        match request {
+        let effects = match request {
             request if is_translated => self.handle_translated(now, request_id, request),
             Request::AwaitNews { group, member } => {
                 Effects { replies: self.await_news(request_id, &group, &member), ..Effects::default() }
@@ -419,16 +449,23 @@ impl Shard for GroupShard {
                 };
                 Effects { write, replies: vec![(request_id, reply)], actions: Vec::new() }
             }
+        };
+        if let Some(id) = resized {
+            self.resize_classic(&id);
         }
+        effects
     }
 
-    fn new_id<'a>(&self, request: &'a Request) -> Option<NewId<'a>> {
-        let (id, free) = (self.new_group(request)?.as_str(), self.config.groups_max.saturating_sub(self.group_count()));
-        Some(NewId { id, free, setting: "limits.groups_per_coordinator_max" })
+    fn growth<'a>(&self, request: &'a Request) -> Option<Growth<'a>> {
+        let (id, bytes) = self.estimate_growth(request)?;
+        let free = self.config.groups_max.saturating_sub(self.group_count());
+        let new = self.new_group(request).map(|_| NewId { free, setting: "limits.groups_per_coordinator_max" });
+        let bytes = bytes + if new.is_some() { size::GROUP } else { 0 };
+        (bytes > 0).then_some(Growth { id: id.as_str(), bytes, new })
     }
 
-    fn has_id(&self, id: &str) -> bool {
-        self.groups.contains_key(id) || self.classic.contains_key(id)
+    fn creators(&mut self) -> Option<&mut Creators> {
+        Some(&mut self.creators)
     }
 
     fn next_timer(&self) -> Option<Duration> {
@@ -440,7 +477,9 @@ impl Shard for GroupShard {
     fn on_time(&mut self, now: Now) -> GroupEffects {
         let mut all = ClassicEffects { replies: self.announce_news(), ..ClassicEffects::default() };
         let mut gone: BTreeMap<GroupId, Vec<(MemberId, MemberChangeKind)>> = BTreeMap::new();
+        let mut resized = BTreeSet::new();
         while let Some((group, timer)) = self.timers.pop_due(now.elapsed) {
+            resized.insert(group.clone());
             match timer {
                 Timer::Session(member) => {
                     gone.entry(group).or_default().push((member, MemberChangeKind::SessionExpired))
@@ -470,6 +509,7 @@ impl Shard for GroupShard {
                 members.iter().map(|(member, why)| (member, *why)),
             ));
         }
+        resized.iter().for_each(|id| self.resize_classic(id));
         if self.next_retention.is_some_and(|at| at <= now.elapsed) {
             self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
             all.records.extend(self.expire_offsets(now));

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use highwater_security::{ClientIdentity, ShareOwner, fits_share};
 use highwater_types::{PartitionId, TopicName, TopicPartition, is_internal_topic};
 
-use crate::{NamePattern, PatternError, Topics};
+use crate::name_pattern::TopicPattern;
+use crate::{PatternError, Topics};
 
 /// The topics that a member reads: those that it names, and those whose whole name matches a pattern.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -53,7 +55,7 @@ impl Subscription {
 pub(super) struct CompiledSubscription {
     stated: Subscription,
     /// `None`: there is no pattern, or another release has accepted one that this release rejects.
-    matcher: Option<Arc<NamePattern>>,
+    matcher: Option<Arc<TopicPattern>>,
     /// The client that may see only some topics, to which the pattern is then limited. `None`: there is no pattern, or
     /// it can match all topics.
     viewer: Option<ClientIdentity>,
@@ -85,6 +87,11 @@ impl CompiledSubscription {
         self.viewer.as_ref()
     }
 
+    /// Returns the memory of the compiled pattern. Large patterns have a limit of their own, and are left out.
+    pub fn compiled_bytes(&self) -> usize {
+        self.matcher.as_ref().filter(|matcher| !matcher.is_large()).map_or(0, |matcher| matcher.bytes())
+    }
+
     /// Returns all partitions of the topics that the subscription names or matches now.
     pub fn partitions(&self, topics: &Topics) -> BTreeSet<TopicPartition> {
         // Patterns do not match internal topics, which have to be named.
@@ -106,9 +113,12 @@ impl CompiledSubscription {
 #[derive(Debug, Clone, Default)]
 pub(super) struct CompiledPatterns {
     /// Each pattern counts for the user whose member has stated it first. `None`: there is no access control.
-    by_text: BTreeMap<String, (Arc<NamePattern>, Option<ShareOwner>)>,
+    by_text: BTreeMap<String, (Arc<TopicPattern>, Option<ShareOwner>)>,
     /// The number of patterns at which those without a member are removed.
     cleanup_at: usize,
+    /// The number of large patterns that were compiled for each user in the current period.
+    attempts: BTreeMap<Option<ShareOwner>, usize>,
+    period_ends_at: Duration,
 }
 
 impl CompiledPatterns {
@@ -117,6 +127,18 @@ impl CompiledPatterns {
     /// The most different large patterns with which members can join. Without this limit, 1,000 members could take a
     /// GiB of memory, and seconds of the threads that serve producers.
     const LARGE_MAX: usize = 8;
+    /// The most large patterns that are compiled for one user in a period. A pattern that is too complex uses up all
+    /// attempts, because it takes longest.
+    const ATTEMPTS_MAX: usize = 10;
+    const PERIOD: Duration = Duration::from_secs(10);
+
+    /// Begins the next period of attempts if it is due.
+    pub fn on_time(&mut self, now: Duration) {
+        if now >= self.period_ends_at {
+            self.attempts.clear();
+            self.period_ends_at = now + Self::PERIOD;
+        }
+    }
 
     /// Compiles the pattern of a subscription, unless it is known, and limits it to the topics that `viewer` may see.
     /// Fails if the pattern is broken or too large, or if it is one large pattern too many for the coordinator or for
@@ -143,9 +165,14 @@ impl CompiledPatterns {
         }
         let owner = viewer.map(|viewer| ShareOwner::new(&viewer.principal, viewer.address));
         let allows_large = || !limits_large || self.admits_large(owner.as_ref());
-        let matcher = match NamePattern::parse_bounded(&stated.pattern, allows_large) {
+        let matcher = match TopicPattern::parse(&stated.pattern, allows_large) {
             Ok(pattern) => Arc::new(pattern),
-            Err(error) => return Err((stated, error)),
+            Err(error) => {
+                if error == PatternError::TooComplex {
+                    self.attempts.insert(owner, Self::ATTEMPTS_MAX);
+                }
+                return Err((stated, error));
+            }
         };
         if self.by_text.len() >= self.cleanup_at {
             self.remove_unused();
@@ -161,7 +188,10 @@ impl CompiledPatterns {
         let large = self.by_text.values().filter(|(pattern, _)| pattern.is_large());
         let free = Self::LARGE_MAX.saturating_sub(large.clone().count());
         let held = large.filter(|(_, owner)| owner.as_ref() == user).count();
-        free > 0 && (user.is_none() || fits_share(held, 1, free))
+        let attempts = self.attempts.entry(user.cloned()).or_default();
+        let admits = *attempts < Self::ATTEMPTS_MAX && free > 0 && (user.is_none() || fits_share(held, 1, free));
+        *attempts += usize::from(admits);
+        admits
     }
 
     fn remove_unused(&mut self) {
@@ -224,6 +254,17 @@ mod tests {
         let _of_bob = patterns.compile(large(200), Some(&bob)).unwrap();
         members.pop();
         patterns.compile(large(101), Some(&alice)).unwrap();
+    }
+
+    #[test]
+    fn a_pattern_that_is_too_complex_is_tried_once_in_a_period() {
+        let mut patterns = CompiledPatterns::default();
+        for period in 0..2 {
+            patterns.on_time(CompiledPatterns::PERIOD * period);
+            for expected in [PatternError::TooComplex, PatternError::TooManyLarge] {
+                assert_eq!(patterns.compile(by_pattern(".*a[ab]{100}z"), None).unwrap_err().1, expected);
+            }
+        }
     }
 
     #[test]

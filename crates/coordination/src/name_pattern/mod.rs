@@ -1,26 +1,25 @@
 //! Patterns for names of topics and transactional ids. Clients write them in the syntax of RE2/J, as they do for Kafka.
 //! Matching takes time linear in the length of the name.
 
+mod topic_pattern;
 mod translate;
 
 use regex::{Regex, RegexBuilder};
 
+pub(crate) use topic_pattern::TopicPattern;
 use translate::translate;
 
 /// The most memory that one compiled pattern may take, in bytes.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 /// The longest pattern, in bytes. It is checked before any work is done for the pattern.
 const LENGTH_MAX: usize = 64 << 10;
-/// A pattern is large if its compiled form takes more bytes than this. `[a-z0-9]{1,249}` is not large yet.
-const SMALL_COMPILED_BYTES_MAX: usize = 32 << 10;
-/// A pattern is also large if its text is longer than this, in bytes.
+/// A [`TopicPattern`] is large if its text is longer than this, in bytes.
 const SMALL_LENGTH_MAX: usize = 2 << 10;
 
 /// A pattern that is matched against whole names.
 #[derive(Debug, Clone)]
 pub struct NamePattern {
     regex: Regex,
-    is_large: bool,
 }
 
 /// The reason why a pattern is rejected.
@@ -36,6 +35,11 @@ pub enum PatternError {
     )]
     TooLarge,
     #[error(
+        "the pattern is too complex to be matched quickly: use fewer repetitions, above all after `.*`, or subscribe \
+         to topics by name"
+    )]
+    TooComplex,
+    #[error(
         "the pattern is large, and the coordinator has reached its limit of large patterns, in total or for this user: \
          use fewer repetitions and at most {SMALL_LENGTH_MAX} bytes, or subscribe to topics by name"
     )]
@@ -46,31 +50,12 @@ impl NamePattern {
     /// Compiles a pattern in RE2/J's syntax. Fails if the syntax is wrong, or if the compiled pattern would be too
     /// large.
     pub fn parse(pattern: &str) -> Result<Self, PatternError> {
-        Self::parse_bounded(pattern, || true)
-    }
-
-    /// Compiles a pattern as [`Self::parse`] does. Rejects a large pattern unless `allows_large` returns true. The
-    /// rejection takes no longer than compiling a small pattern.
-    pub(crate) fn parse_bounded(pattern: &str, allows_large: impl FnOnce() -> bool) -> Result<Self, PatternError> {
         if pattern.len() > LENGTH_MAX {
             return Err(PatternError::TooLong { length: pattern.len() });
         }
         let whole = format!(r"\A(?:{})\z", translate(pattern)?);
-        let compile = |bytes_max| RegexBuilder::new(&whole).size_limit(bytes_max).build();
-        if pattern.len() <= SMALL_LENGTH_MAX
-            && let Ok(regex) = compile(SMALL_COMPILED_BYTES_MAX)
-        {
-            return Ok(Self { regex, is_large: false });
-        }
-        if !allows_large() {
-            return Err(PatternError::TooManyLarge);
-        }
-        compile(COMPILED_BYTES_MAX).map(|regex| Self { regex, is_large: true }).map_err(|_| PatternError::TooLarge)
-    }
-
-    /// Returns whether the pattern may have taken milliseconds to compile, and may take a MiB of memory.
-    pub(crate) fn is_large(&self) -> bool {
-        self.is_large
+        let regex = RegexBuilder::new(&whole).size_limit(COMPILED_BYTES_MAX).build();
+        regex.map(|regex| Self { regex }).map_err(|_| PatternError::TooLarge)
     }
 
     /// Returns whether the pattern matches the whole name, from its first character to its last.
@@ -86,7 +71,9 @@ mod tests {
     use super::*;
 
     fn matches(pattern: &str, name: &str) -> bool {
-        NamePattern::parse(pattern).unwrap_or_else(|error| panic!("{pattern}: {error}")).matches(name)
+        let matches = NamePattern::parse(pattern).unwrap_or_else(|error| panic!("{pattern}: {error}")).matches(name);
+        assert_eq!(TopicPattern::parse(pattern, || true).unwrap().matches(name), matches, "{pattern} as a DFA");
+        matches
     }
 
     #[test]

@@ -13,7 +13,8 @@ use super::state::{EPOCH_MAX, EndReason, Transaction};
 use super::timers::TransactionTimeouts;
 use super::{Action, Error, Request, Response, TransactionState, record};
 use crate::{
-    CoordinatorRecord, CorruptRecord, EndMarker, NewId, Now, ProducerIdentity, RequestId, Shard, Topics, Write,
+    CoordinatorRecord, CorruptRecord, Creators, EndMarker, Growth, NewId, Now, ProducerIdentity, RequestId, Shard,
+    Topics, Write,
 };
 
 /// Settings that apply to all transactional ids.
@@ -25,11 +26,18 @@ pub struct TransactionConfig {
     pub id_expiration: Duration,
     /// The most transactional ids that requests may create in one shard. A log may have more.
     pub ids_max: usize,
+    /// The most memory to which requests may make the ids of one shard grow, in bytes. A log may have more.
+    pub bytes_max: usize,
 }
 
 impl Default for TransactionConfig {
     fn default() -> Self {
-        Self { timeout_ms_max: 15 * 60 * 1000, id_expiration: Duration::from_secs(7 * 24 * 3600), ids_max: 200_000 }
+        Self {
+            timeout_ms_max: 15 * 60 * 1000,
+            id_expiration: Duration::from_secs(7 * 24 * 3600),
+            ids_max: 200_000,
+            bytes_max: 256 << 20,
+        }
     }
 }
 
@@ -59,6 +67,7 @@ pub struct TransactionShard {
     early_additions: BTreeMap<TransactionalId, Vec<EarlyAddition>>,
     /// The Kafka connections of each transaction that is open, or has early additions.
     connections: BTreeMap<TransactionalId, ProducerConnections>,
+    creators: Creators,
 }
 
 /// Partitions that a producer has added too early: its previous transaction, of the same epoch, is still being
@@ -88,6 +97,7 @@ enum Decision {
 impl TransactionShard {
     pub fn new(config: TransactionConfig) -> Self {
         Self {
+            creators: Creators::new(config.bytes_max),
             config,
             transactions: BTreeMap::new(),
             coordinator_epoch: LeaderEpoch::NONE,
@@ -400,6 +410,10 @@ impl TransactionShard {
         tombstones
     }
 
+    fn bytes_of(&self, id: &TransactionalId) -> usize {
+        self.transactions.get(id).map_or(0, |known| estimate_bytes(id, known.partitions.len()))
+    }
+
     fn expiry_interval(&self) -> Duration {
         EXPIRY_INTERVAL.min(self.config.id_expiration)
     }
@@ -408,6 +422,12 @@ impl TransactionShard {
     pub(super) const fn transactions(&self) -> &BTreeMap<TransactionalId, Transaction> {
         &self.transactions
     }
+}
+
+/// Estimates the memory of a transactional id whose transaction has so many partitions. The first 16 are included in
+/// the size of an idle id, so that small transactions work in a full coordinator.
+fn estimate_bytes(id: &TransactionalId, partitions: usize) -> usize {
+    512 + id.as_str().len() + partitions.saturating_sub(16) * 64
 }
 
 fn transaction_timeout(transaction: &Transaction) -> Duration {
@@ -450,13 +470,16 @@ impl Shard for TransactionShard {
     ) -> Result<(), CorruptRecord> {
         match record::parse(record).map_err(|problem| CorruptRecord { offset, problem })? {
             Some((id, Some(transaction))) => {
+                let after = estimate_bytes(&id, transaction.partitions.len());
+                self.creators.resize(id.as_str(), self.bytes_of(&id), after);
                 self.transactions.insert(id, transaction);
             }
             Some((id, None)) => {
+                self.creators.resize(id.as_str(), self.bytes_of(&id), 0);
                 self.transactions.remove(&id);
                 self.connections.remove(&id);
             }
-            None => {}
+            None => self.creators.replay(record).map_err(|problem| CorruptRecord { offset, problem })?,
         }
         Ok(())
     }
@@ -525,14 +548,25 @@ impl Shard for TransactionShard {
         effects
     }
 
-    fn new_id<'a>(&self, request: &'a Request) -> Option<NewId<'a>> {
-        let Request::InitProducerId { transactional_id, .. } = request else { return None };
-        let (id, free) = (transactional_id.as_str(), self.config.ids_max.saturating_sub(self.transactions.len()));
-        (!self.has_id(id)).then_some(NewId { id, free, setting: "limits.transactional_ids_per_coordinator_max" })
+    fn growth<'a>(&self, request: &'a Request) -> Option<Growth<'a>> {
+        match request {
+            Request::InitProducerId { transactional_id: id, .. } if !self.transactions.contains_key(id) => {
+                let free = self.config.ids_max.saturating_sub(self.transactions.len());
+                let new = Some(NewId { free, setting: "limits.transactional_ids_per_coordinator_max" });
+                Some(Growth { id: id.as_str(), bytes: estimate_bytes(id, 0), new })
+            }
+            Request::AddPartitions { transactional_id: id, partitions, verify_only: false, .. } => {
+                let known = &self.transactions.get(id)?.partitions;
+                let added = partitions.iter().filter(|tp| !known.contains(tp)).count();
+                let bytes = estimate_bytes(id, known.len() + added) - estimate_bytes(id, known.len());
+                (bytes > 0).then_some(Growth { id: id.as_str(), bytes, new: None })
+            }
+            _ => None,
+        }
     }
 
-    fn has_id(&self, id: &str) -> bool {
-        self.transactions.contains_key(id)
+    fn creators(&mut self) -> Option<&mut Creators> {
+        Some(&mut self.creators)
     }
 
     fn next_timer(&self) -> Option<Duration> {

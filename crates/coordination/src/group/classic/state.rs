@@ -210,7 +210,7 @@ impl ClassicGroup {
     }
 
     /// Returns the id of the member that has this instance id.
-    pub(super) fn member_of_instance(&self, instance: &InstanceId) -> Option<&MemberId> {
+    pub(in super::super) fn member_of_instance(&self, instance: &InstanceId) -> Option<&MemberId> {
         self.members.iter().find(|(_, member)| member.instance.as_ref() == Some(instance)).map(|(id, _)| id)
     }
 

@@ -53,6 +53,17 @@ impl GroupShard {
         }
     }
 
+    /// Returns whether the join subscribes to a topic to which the member `known` is not subscribed.
+    pub(in super::super) fn joins_with_more_topics(
+        &self,
+        group: &Group,
+        known: &Member,
+        request: &JoinRequest,
+    ) -> bool {
+        let is_new = |name: &String| !known.subscription.topics.contains(name);
+        self.check_join(group, request).is_ok_and(|subscription| subscription.topics.iter().any(is_new))
+    }
+
     fn translated_join(&mut self, now: Now, mut request: JoinRequest) -> Translated {
         let id = request.group.clone();
         let before = self.group(&id);

@@ -101,6 +101,7 @@ impl GroupShard {
                 self.timers.set(id, Timer::Session(member.clone()), Some(at));
             }
         }
+        self.resize_classic(id);
         let was_classic = self.groups.get(id).is_some_and(|entry| entry.classic.is_some());
         was_classic.then(|| record::classic(id, None))
     }

@@ -429,3 +429,25 @@ fn a_full_coordinator_rejects_new_ids_and_serves_those_of_its_log() {
     c.advance(c.config.id_expiration * 2);
     c.producer(&new, None);
 }
+
+#[test]
+fn only_a_large_transaction_needs_more_memory_than_its_idle_id() {
+    let mut c = Coordinator::new();
+    let id = id("orders");
+    let producer = c.producer(&id, None);
+    let idle = c.shard.creators().unwrap().bytes();
+    let adding = |count| Request::AddPartitions {
+        transactional_id: id.clone(),
+        producer,
+        partitions: (0..count).map(partition).collect(),
+        verify_only: false,
+        connection: None,
+    };
+    assert!(c.shard.growth(&adding(16)).is_none());
+    let growth = c.shard.growth(&adding(100)).unwrap().bytes;
+    c.ask(adding(100)).unwrap();
+    assert_eq!(c.shard.creators().unwrap().bytes(), idle + growth);
+    c.ended(&id, producer, Commit);
+    c.complete();
+    assert_eq!(c.shard.creators().unwrap().bytes(), idle);
+}

@@ -2,6 +2,7 @@
 
 mod both_kinds;
 mod effects;
+mod group_bytes;
 mod group_count;
 mod history;
 mod migration;
