@@ -161,6 +161,18 @@ def check_one_address_gets_three_quarters_of_the_buffer(cluster):
     assert [response.HasField("error") for response in stream] == [False] * len(requests)
 
 
+def check_cancelled_calls_keep_their_share_of_the_buffer(cluster):
+    records = [{"partition": FREE, "value": b"admitted"}, {"partition": BLOCKED, "value": bytes(MIB * 6 // 10)}]
+    request = records_pb2.PublishRequest(topic="cancelled", records=records)
+    with blocked_topic(cluster, "cancelled") as client:
+        for _ in range(3):
+            failure = failure_of(lambda: client.Publish(request, timeout=0.5))
+            assert failure.code() in (StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED), failure
+        with from_other_host(cluster.brokers[LIMITED]) as proxy:
+            response = connect(proxy).publish("cancelled", bytes(MIB * 4 // 10), partition=FREE)
+            assert response.results[0].offset <= 2, response
+
+
 def check_only_an_idle_publisher_is_evicted(cluster):
     client = limited_client(cluster, "publishers", [[SLOW]])
     requests = [publish_request("publishers", b"", publisher_id=name, sequence=1) for name in ("one", "two")]
@@ -216,6 +228,7 @@ CHECKS = (
     check_stream_with_many_pending_requests_is_not_read,
     check_full_buffer_delays_only_its_level_of_acks,
     check_one_address_gets_three_quarters_of_the_buffer,
+    check_cancelled_calls_keep_their_share_of_the_buffer,
     check_worker_holds_a_limited_number_of_records,
     check_abandoned_records_stop_counting_for_a_worker,
     check_only_an_idle_publisher_is_evicted,

@@ -36,7 +36,7 @@ def test_a_dev_node_runs_with_256_files_and_takes_more_partitions_after_a_restar
     with dev_server(binary, tmp_path, 256) as address:
         Confluent(address).produce("orders", [Record(b"a")])
         assert run("consume orders --group first --from-beginning -n 1").stdout == "a\n"
-        assert "open files" in run("topic create wide -p 100").stderr
+        assert "open-file limit" in run("topic create wide -p 100").stderr
     with dev_server(binary, tmp_path, 1024) as address:
         assert run("consume orders --from-beginning -n 1").stdout == "a\n"
         assert run("topic create wide -p 100").returncode == 0

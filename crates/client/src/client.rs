@@ -135,12 +135,12 @@ impl Client {
         Self { inner: Arc::new(ClientInner { on_behalf_of, ..ClientInner::clone(&self.inner) }) }
     }
 
-    /// Returns a client whose consumers and queue workers decode records only while `share` has room, and charge it for
-    /// what they decompress. This is for the services of a broker.
+    /// Returns a client whose consumers and queue workers keep their `fetched` batches and their `decoded` records
+    /// within these shares. This is for the services of a broker.
     #[doc(hidden)]
     #[must_use]
-    pub fn reading_within(&self, share: ByteShare<ShareOwner>) -> Self {
-        let read_memory = ReadMemory(Some(share));
+    pub fn reading_within(&self, fetched: ByteShare<ShareOwner>, decoded: ByteShare<ShareOwner>) -> Self {
+        let read_memory = ReadMemory::new(fetched, decoded);
         Self { inner: Arc::new(ClientInner { read_memory, ..ClientInner::clone(&self.inner) }) }
     }
 

@@ -9,12 +9,12 @@
 
 mod availability;
 mod caller;
-mod decompressed;
 mod delivery_ids;
 mod error;
 mod publish;
 mod publisher;
 mod read;
+mod request_budget;
 mod responses;
 mod server;
 mod service;

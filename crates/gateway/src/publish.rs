@@ -1,11 +1,11 @@
 //! The calls `Publish` and `PublishStream`: hand records to producers, and report what became of each.
 
-use futures::future::join_all;
-use highwater_client::{Delivery, ErrorCode, Operation, PartitionId, RecordMetadata, TopicRef};
+use highwater_client::{Delivery, ErrorCode, Operation, PartitionId, ProduceError, RecordMetadata, TopicRef};
 use highwater_env::Charge;
 use highwater_proto::v1;
 use highwater_security::ShareOwner;
 use prost::Message as _;
+use tokio::runtime::Handle;
 
 use crate::caller::Caller;
 use crate::error::{IntoError as _, invalid};
@@ -15,10 +15,45 @@ use crate::{publisher, wire};
 /// The records of a request that producers have accepted, in the request's order. The outcome of each may still be
 /// unknown.
 pub(crate) enum Accepted {
-    /// The records count against their user's share of the producer's buffer until all outcomes are known.
-    Sent(Vec<Result<Delivery, v1::Error>>, Charge<ShareOwner>),
+    Sent(SentRecords),
     /// The request came from a publisher with an id, and its records are stored.
     Stored(publisher::StoredRequest),
+}
+
+/// The records of one request in a shared producer. They count against their user's share of its buffer until all
+/// outcomes are known, also if the call is cancelled.
+pub(crate) struct SentRecords {
+    deliveries: Vec<Result<Delivery, v1::Error>>,
+    charge: Option<Charge<ShareOwner>>,
+}
+
+impl SentRecords {
+    /// Waits until the outcome of every record is known.
+    async fn settle(mut self) -> Vec<v1::PublishResult> {
+        let mut results = Vec::with_capacity(self.deliveries.len());
+        for accepted in &mut self.deliveries {
+            results.push(match accepted {
+                Ok(delivery) => delivery.await.map_or_else(undelivered, |metadata| stored_at(&metadata)),
+                Err(error) => failed(error.clone()),
+            });
+        }
+        self.charge = None;
+        results
+    }
+}
+
+impl Drop for SentRecords {
+    fn drop(&mut self) {
+        let (Some(charge), Ok(runtime)) = (self.charge.take(), Handle::try_current()) else { return };
+        let deliveries = std::mem::take(&mut self.deliveries);
+        runtime.spawn(async move {
+            for delivery in deliveries.into_iter().flatten() {
+                // Nobody waits for the outcome any more.
+                let _ = delivery.await;
+            }
+            drop(charge);
+        });
+    }
 }
 
 /// Limits the error messages of one response, all together. Most gRPC clients accept responses of up to 4 MiB. The
@@ -59,8 +94,8 @@ pub(crate) async fn accept(
     let share = buffer.share(caller.share_owner());
     let bytes = request.encoded_len() + request.records.len() * RECORD_OVERHEAD_BYTES;
     share.wait_for_room(bytes).await;
-    let charge = share.charge(bytes);
-    let mut out = Vec::with_capacity(request.records.len());
+    let mut sent =
+        SentRecords { deliveries: Vec::with_capacity(request.records.len()), charge: Some(share.charge(bytes)) };
     // The producer waits a moment for a missing topic or partition. The other records do not wait again.
     let mut missing: Option<v1::Error> = None;
     for record in request.records {
@@ -77,9 +112,9 @@ pub(crate) async fn accept(
         {
             missing = Some(error.clone());
         }
-        out.push(accepted);
+        sent.deliveries.push(accepted);
     }
-    Ok(Accepted::Sent(out, charge))
+    Ok(Accepted::Sent(sent))
 }
 
 /// A request whose response is still to come.
@@ -115,24 +150,8 @@ impl Publishing {
 impl Accepted {
     /// Waits until the outcome of every record is known. Returns one result for each.
     async fn respond(self, correlation_id: u64) -> v1::PublishResponse {
-        let settle = |accepted: Result<Delivery, v1::Error>| async {
-            match accepted {
-                Ok(delivery) => match delivery.await {
-                    Ok(metadata) => stored_at(&metadata),
-                    Err(error) => {
-                        let partition = error.partition.map_or(0, |partition| partition.get());
-                        v1::PublishResult {
-                            partition,
-                            partition_unknown: error.partition.is_none(),
-                            ..failed(error.into_error())
-                        }
-                    }
-                },
-                Err(error) => failed(error),
-            }
-        };
         let (mut results, is_duplicate) = match self {
-            Self::Sent(deliveries, _charge) => (join_all(deliveries.into_iter().map(settle)).await, false),
+            Self::Sent(sent) => (sent.settle().await, false),
             Self::Stored(stored) => (stored.results, stored.before),
         };
         let error = failure(&results);
@@ -159,6 +178,11 @@ pub(crate) fn stored_at(at: &RecordMetadata) -> v1::PublishResult {
         offset: at.offset.map(|offset| offset.get()),
         timestamp_ms: at.timestamp.get(),
     }
+}
+
+fn undelivered(error: ProduceError) -> v1::PublishResult {
+    let partition = error.partition.map_or(0, |partition| partition.get());
+    v1::PublishResult { partition, partition_unknown: error.partition.is_none(), ..failed(error.into_error()) }
 }
 
 fn failed(error: v1::Error) -> v1::PublishResult {

@@ -26,7 +26,7 @@ pub(crate) use failed::FailedRequests;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -34,8 +34,9 @@ use highwater_client::{
     Acks, Client, ErrorCode, GroupMetadata, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, ProduceError,
     ProducerConfig, TopicId, TopicRef, TransactionError, TransactionalConfig, TransactionalProducer,
 };
+use highwater_env::{FairSlots, Slot};
 use highwater_proto::v1;
-use highwater_security::Relay;
+use highwater_security::{Relay, ShareOwner};
 use highwater_types::{MemberEpoch, PUBLISHER_PREFIX};
 use tokio::time::Instant;
 
@@ -62,6 +63,8 @@ type PublisherKey = (String, String);
 pub(crate) struct Publishers {
     max: usize,
     slots: Mutex<SessionSlots>,
+    /// One for each publisher that has a request in progress.
+    active: FairSlots<ShareOwner>,
 }
 
 #[derive(Default)]
@@ -74,6 +77,14 @@ struct SessionSlots {
 struct SessionSlot {
     session: tokio::sync::Mutex<Option<PublisherSession>>,
     used: Mutex<Instant>,
+    /// The publisher's part of its user's share, for as long as it has a request in progress.
+    share: Mutex<Weak<Slot<ShareOwner>>>,
+}
+
+/// The slot of a publisher, during one of its requests.
+struct ActiveSlot {
+    slot: Arc<SessionSlot>,
+    _share: Arc<Slot<ShareOwner>>,
 }
 
 /// A producer with the publisher's transactional id, and the requests that are known to be stored in its topic.
@@ -86,13 +97,22 @@ struct PublisherSession {
 
 impl Publishers {
     pub fn new(max: usize) -> Self {
-        Self { max, slots: Mutex::default() }
+        Self { max, slots: Mutex::default(), active: FairSlots::new(max) }
     }
 
     /// The slot for this publisher's session. If there are too many, the one that has been idle for longest makes
     /// room. Also closes the sessions that have been idle for [`IDLE_MAX`].
-    fn slot(&self, key: &PublisherKey) -> Result<Arc<SessionSlot>, v1::Error> {
+    fn slot(&self, key: &PublisherKey, user: ShareOwner) -> Result<ActiveSlot, v1::Error> {
         let mut slots = self.slots.lock();
+        let share = slots.of.get(key).and_then(|slot| slot.share.lock().upgrade());
+        let Some(share) = share.or_else(|| self.active.try_acquire(user).map(Arc::new)) else {
+            let message = format!(
+                "this user has its share of the {} publishers that can be active on this broker; try another broker, \
+                 or later",
+                self.max
+            );
+            return Err(v1::Error::new(ErrorCode::Throttled, message));
+        };
         let now = Instant::now();
         if slots.searched_at.is_none_or(|at| now - at >= IDLE_MAX / 10) {
             slots.searched_at = Some(now);
@@ -102,17 +122,20 @@ impl Publishers {
             // A slot is idle if only the map refers to it. Dropping its session aborts an open transaction.
             let idle = slots.of.iter().filter(|(_, slot)| Arc::strong_count(slot) == 1);
             let longest = idle.min_by_key(|(_, slot)| slot.last_use()).map(|(key, _)| key.clone());
-            let Some(longest) = longest else {
-                let message =
-                    format!("{} publishers are active on this broker; try another broker, or later", self.max);
-                return Err(v1::Error::new(ErrorCode::Throttled, message));
-            };
-            slots.of.remove(&longest);
+            // There is one, because a share was free and a request drops its slot before its share.
+            longest.and_then(|longest| slots.of.remove(&longest));
         }
-        let new = || Arc::new(SessionSlot { session: tokio::sync::Mutex::default(), used: Mutex::new(now) });
+        let new = || {
+            Arc::new(SessionSlot {
+                session: tokio::sync::Mutex::default(),
+                used: Mutex::new(now),
+                share: Mutex::default(),
+            })
+        };
         let slot = Arc::clone(slots.of.entry(key.clone()).or_insert_with(new));
         *slot.used.lock() = now;
-        Ok(slot)
+        *slot.share.lock() = Arc::downgrade(&share);
+        Ok(ActiveSlot { slot, _share: share })
     }
 }
 
@@ -138,8 +161,8 @@ pub(crate) async fn publish(
 ) -> Result<StoredRequest, v1::Error> {
     check_request(request)?;
     let key = (caller.publisher_name(&request.publisher_id), request.topic.clone());
-    let slot = state.publishers.slot(&key)?;
-    let mut kept = slot.session.lock().await;
+    let active = state.publishers.slot(&key, caller.share_owner())?;
+    let mut kept = active.slot.session.lock().await;
     // The topic is checked first, so that a request to a missing topic leaves no transactional id behind.
     let topic_id = state.find_topic(&request.topic).await?;
     // The session leaves its slot while it is in use: see the invariants above.
@@ -171,8 +194,8 @@ pub(crate) async fn last_sequence(
 ) -> Result<u64, v1::Error> {
     check_id(publisher_id)?;
     let key = (caller.publisher_name(publisher_id), topic.to_owned());
-    let slot = state.publishers.slot(&key)?;
-    let mut kept = slot.session.lock().await;
+    let active = state.publishers.slot(&key, caller.share_owner())?;
+    let mut kept = active.slot.session.lock().await;
     *kept = None;
     let session = PublisherSession::open(state, caller, &key, state.find_topic(topic).await?).await?;
     Ok(kept.insert(session).stored.as_ref().map_or(0, |stored| stored.last))
@@ -382,6 +405,8 @@ fn transactional_id(publisher: &str, topic: &str) -> String {
 mod tests {
     use super::*;
 
+    const USER: ShareOwner = ShareOwner::Address(None);
+
     #[test]
     fn no_two_publishers_share_a_transactional_id() {
         assert_ne!(transactional_id("a.b", "c"), transactional_id("a", "b.c"));
@@ -405,7 +430,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn idle_sessions_are_closed_and_one_that_is_in_use_is_not() {
         let publishers = Publishers::new(10);
-        let slot = |name: &str| publishers.slot(&(name.to_owned(), "t".to_owned())).unwrap();
+        let slot = |name: &str| publishers.slot(&(name.to_owned(), "t".to_owned()), USER).unwrap();
         let _in_use = slot("in-use");
         for name in ["idle", "recent"] {
             slot(name);
@@ -420,15 +445,24 @@ mod tests {
     fn the_publisher_that_is_idle_for_longest_makes_room_and_an_active_one_does_not() {
         let publishers = Publishers::new(2);
         let key = |name: &str| (name.to_owned(), "t".to_owned());
-        let a = publishers.slot(&key("a")).unwrap();
-        drop(publishers.slot(&key("b")).unwrap());
-        assert!(Arc::ptr_eq(&a, &publishers.slot(&key("a")).unwrap()));
-        let c = publishers.slot(&key("c")).unwrap();
-        let full = publishers.slot(&key("d")).map(drop).map_err(|error| error.error_code());
+        let a = publishers.slot(&key("a"), USER).unwrap();
+        drop(publishers.slot(&key("b"), USER).unwrap());
+        assert!(Arc::ptr_eq(&a.slot, &publishers.slot(&key("a"), USER).unwrap().slot));
+        let c = publishers.slot(&key("c"), USER).unwrap();
+        let full = publishers.slot(&key("d"), USER).map(drop).map_err(|error| error.error_code());
         assert_eq!(full, Err(ErrorCode::Throttled));
         drop(c);
-        publishers.slot(&key("d")).unwrap();
+        publishers.slot(&key("d"), USER).unwrap();
         let names: Vec<_> = publishers.slots.lock().of.keys().map(|(name, _)| name.clone()).collect();
         assert_eq!(names, ["a", "d"]);
+    }
+
+    #[test]
+    fn a_user_with_many_active_publishers_leaves_room_for_others() {
+        let publishers = Publishers::new(8);
+        let key = |number: u32| (number.to_string(), "t".to_owned());
+        let active: Vec<_> = (0..8).map_while(|number| publishers.slot(&key(number), USER).ok()).collect();
+        assert_eq!(active.len(), 6);
+        publishers.slot(&key(9), ShareOwner::Address(Some([10, 0, 0, 1].into()))).unwrap();
     }
 }

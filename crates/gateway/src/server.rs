@@ -20,7 +20,7 @@ use tower::service_fn;
 use v1::records_server::{Records as _, RecordsServer};
 
 use crate::availability::ResponseStream;
-use crate::decompressed::LargestRequest;
+use crate::request_budget::LargestRequest;
 use crate::service::Service;
 
 /// The largest request that does not publish, in bytes after decompression. These have only names and positions.
@@ -64,9 +64,7 @@ where
     fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
         let largest = LargestRequest::default();
         let has_unknown_encoding = encoding(&request).is_some_and(|encoding| encoding != "gzip");
-        if encoding(&request).is_some() {
-            request.extensions_mut().insert(largest.clone());
-        }
+        request.extensions_mut().insert(largest.clone());
         let codec = PublishCodec { records_max: self.records_max, largest };
         let service = Arc::clone(&self.service);
         let mut grpc = Grpc::new(codec).max_decoding_message_size(self.message_bytes_max).accept_compressed(Gzip);
@@ -139,7 +137,7 @@ where
 
 type LimitedCodec = RequestCodec<v1::PublishResponse, v1::PublishRequest>;
 
-/// Also notes the size of each request, for the budget of decompressed requests.
+/// Also notes the size of each request, for the budget of publish requests.
 #[derive(Clone)]
 struct PublishCodec {
     records_max: usize,

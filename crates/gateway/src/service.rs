@@ -17,11 +17,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::availability::ResponseStream;
 use crate::caller::Caller;
-use crate::decompressed::DecompressionShare;
 use crate::error::{ending, invalid, status};
 use crate::publish::{self, Accepted, Publishing};
 use crate::publisher::{self, FailedRequests};
 use crate::read::Reading;
+use crate::request_budget::RequestShare;
 use crate::responses::{Responses, responses};
 use crate::state::GatewayState;
 use crate::subscribe;
@@ -53,8 +53,8 @@ impl Records for Service {
         let (metadata, extensions, mut request) = request.into_parts();
         publish::check(&caller, &request).map_err(status)?;
         let _slot = self.state.admit_call(&caller).map_err(status)?;
-        let mut share = DecompressionShare::of(&extensions);
-        self.state.decompressed.cover(&mut share, &caller).map_err(status)?;
+        let mut share = RequestShare::of(&extensions);
+        self.state.requests.cover(&mut share, &caller).map_err(status)?;
         caller.charge_call(QuotaKey::ProducerByteRate, &request).await.map_err(status)?;
         if self.joins_traces {
             trace_context::pass_on(&metadata, &mut request);
@@ -181,7 +181,7 @@ async fn accept_requests(
     let timeout = Duration::from_millis(state.limits.unauthorized_stream_timeout_ms);
     let deadline = Instant::now() + timeout;
     let mut failed = FailedRequests::default();
-    let mut share = DecompressionShare::of(call.extensions());
+    let mut share = RequestShare::of(call.extensions());
     let mut requests = call.into_inner();
     loop {
         let request = tokio::select! {
@@ -244,12 +244,12 @@ async fn accept_with_slot(
 async fn next_request(
     state: &GatewayState,
     caller: &Caller,
-    share: &mut DecompressionShare,
+    share: &mut RequestShare,
     requests: &mut Streaming<v1::PublishRequest>,
 ) -> Result<Option<v1::PublishRequest>, Status> {
     let request = requests.message().await?;
     if let Some(request) = &request {
-        state.decompressed.cover(share, caller).map_err(status)?;
+        state.requests.cover(share, caller).map_err(status)?;
         caller.wait_and_charge(QuotaKey::ProducerByteRate, request).await;
     }
     Ok(request)

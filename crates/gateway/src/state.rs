@@ -15,9 +15,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::Request;
 
 use crate::caller::{Caller, ClientControl};
-use crate::decompressed::DecompressionBudget;
 use crate::error::{IntoError as _, ending};
 use crate::publisher::Publishers;
+use crate::request_budget::RequestBudget;
 use crate::{Availability, GatewayLimits};
 
 /// The gateway's client may take this long to connect to the broker that it runs in.
@@ -57,7 +57,9 @@ pub(crate) struct GatewayState {
     by_all: OnceCell<SharedProducer>,
     /// Publishers with an id.
     pub publishers: Publishers,
-    pub decompressed: DecompressionBudget,
+    pub requests: RequestBudget,
+    /// Batches that readers have fetched.
+    fetch_memory: FairBytes<ShareOwner>,
     /// Decompressed records, and responses that are not sent yet.
     pub read_memory: FairBytes<ShareOwner>,
     missing: Mutex<MissingTopics>,
@@ -76,7 +78,8 @@ impl GatewayState {
     ) -> Self {
         Self {
             publishers: Publishers::new(limits.publishers_max),
-            decompressed: DecompressionBudget::new(&limits),
+            requests: RequestBudget::new(&limits),
+            fetch_memory: FairBytes::new(limits.read_bytes_max),
             read_memory: FairBytes::new(limits.read_bytes_max),
             missing: Mutex::default(),
             calls: FairSlots::new(limits.calls_max),
@@ -103,7 +106,8 @@ impl GatewayState {
     /// Returns a client of the cluster that has the permissions of `caller`, and its share of the memory.
     pub async fn client_for(&self, caller: &Caller) -> Result<Client, v1::Error> {
         let client = caller.cluster_client(self.node_client().await?, Relay::Gateway);
-        Ok(client.reading_within(self.read_memory.share(caller.share_owner())))
+        let owner = caller.share_owner();
+        Ok(client.reading_within(self.fetch_memory.share(owner.clone()), self.read_memory.share(owner)))
     }
 
     /// Returns the client that may do everything. It connects with the first call. If that fails, the next call tries

@@ -1,8 +1,9 @@
 //! Reads the messages of a gRPC stream without copying their payloads.
 //!
 //! tonic's own decoder copies every byte into one buffer, and reserves as much memory as a message's length
-//! prefix states. This decoder works on the pieces in which the bytes arrive. A payload that arrived in one
-//! piece becomes a slice of that piece. One that arrived in several pieces is copied once.
+//! prefix states. It keeps that buffer for as long as the stream exists. This decoder works on the pieces in which the
+//! bytes arrive. A payload that arrived in one piece becomes a slice of that piece. One that arrived in several pieces
+//! is copied once.
 //!
 //! **Invariant**: memory is only taken for bytes that have arrived, never for a length that a peer merely
 //! states (T47).
@@ -20,7 +21,6 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::codec::{Codec, EncodeBody};
 use tonic::codegen::Service;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
@@ -65,7 +65,7 @@ impl<T: Message + Default> Inbound<T> {
     /// Calls the streaming method at `path` (`/package.Service/Method`), sends `requests`, and returns the
     /// stream of responses.
     pub async fn call<Q: Message + 'static>(
-        mut channel: Channel,
+        mut channel: impl Service<http::Request<Body>, Response = http::Response<Body>, Error = tonic::transport::Error>,
         path: &'static str,
         requests: impl Stream<Item = Q> + Send + 'static,
         message_bytes_max: usize,

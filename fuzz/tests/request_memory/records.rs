@@ -22,9 +22,14 @@ const MEMORY_MAX: usize = 85 << 20;
 
 /// Starts a node whose partitions have one batch each, with a large record and a small one.
 fn node_with_batches() -> TestNode {
+    node_with(Compression::Zstd, &vec![0; 4 << 20], b"small")
+}
+
+/// Starts a node whose partitions have one batch each, with two records.
+fn node_with(compression: Compression, first: &[u8], second: &[u8]) -> TestNode {
     let node = TestNode::start(Permissions::All);
-    let mut batch = BatchBuilder::new(Compression::Zstd, None);
-    for value in [&vec![0; 4 << 20][..], b"small"] {
+    let mut batch = BatchBuilder::new(compression, None);
+    for value in [first, second] {
         batch.append(TimestampMs::new(Env::real().clock.now_ms()), None, Some(value), &[]).unwrap();
     }
     let records = batch.build().unwrap();
@@ -94,10 +99,47 @@ fn reads_of_one_user_share_a_budget() {
     assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
 }
 
+/// Opens `count` subscribers one after the other. Each takes one record, and gives no further credit.
+fn open_idle_subscribers(node: &TestNode, count: usize) -> usize {
+    let client = RecordsClient::new(grpc::connect(node)).max_decoding_message_size(usize::MAX);
+    let subscribe = move |group: usize| {
+        let mut client = client.clone();
+        async move {
+            let topics = vec![NAME.to_owned()];
+            let join = v1::SubscribeJoin { group_id: group.to_string(), topics, credit: Some(1), ..Default::default() };
+            let join = v1::SubscribeRequest { request: Some(v1::subscribe_request::Request::Join(join)) };
+            let mut responses =
+                client.subscribe(stream::iter([join]).chain(stream::pending())).await.unwrap().into_inner();
+            loop {
+                let response = responses.message().await.unwrap().unwrap().response;
+                if matches!(response, Some(v1::subscribe_response::Response::Delivery(_))) {
+                    return responses;
+                }
+            }
+        }
+    };
+    node.serve(stream::iter(0..count).then(subscribe).collect::<Vec<_>>()).1
+}
+
+#[test]
+fn subscribers_without_credit_leave_their_decompressed_batches_to_others() {
+    let node = node_with(Compression::Zstd, b"small", &vec![0; 4 << 20]);
+    let peak = open_idle_subscribers(&node, 24);
+    assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
+}
+
+#[test]
+fn fetched_batches_of_one_user_share_a_budget() {
+    let node = node_with(Compression::None, b"small", &vec![0; 1_000_000]);
+    let peak = open_idle_subscribers(&node, 48);
+    assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
+}
+
 #[test]
 fn workers_of_one_user_share_a_budget() {
-    /// The leader of the queues has a cache of 128 MiB.
-    const WITH_CACHE_MAX: usize = MEMORY_MAX + (128 << 20);
+    /// The leader of the queues has a cache of 128 MiB, and the state of 3,072 share partitions. Without a budget, the
+    /// workers would add 384 MiB for their records and responses.
+    const WITH_CACHE_MAX: usize = 300 << 20;
     let node = node_with_batches();
     let admin = node.connect().admin();
     let work = |queue: u32| {

@@ -6,6 +6,7 @@
 //! - A response counts only if its token is still the partition's token.
 
 mod failures;
+mod memory;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 use crate::ConsumeError;
 use crate::consumer::aborted::AbortedTransactions;
 use crate::consumer::partition::{AddedBatches, FetchedBatch, PartitionFetch};
-use crate::consumer::{ConsumerConfig, Position, StartAt};
+use crate::consumer::{ConsumerConfig, Position, StalledPartition, StartAt};
 use crate::metadata::{ClusterMetadata, TopicMetadata};
 
 /// A partition is fetched from the replica that its leader has named for this long. The leader is then asked again
@@ -45,6 +46,10 @@ pub(crate) struct Assignment {
     /// Partitions whose next position has to be looked up.
     lookups: Vec<PositionLookup>,
     buffered_bytes: usize,
+    /// The partition that waits for the memory of the client's readers.
+    memory_wait: Option<(TopicPartition, StalledPartition)>,
+    /// True while nothing is fetched, because that memory was short and the application takes no records.
+    is_idle: bool,
     /// The last token that was given out.
     tokens: u64,
     /// The number of batches that were returned.
@@ -258,7 +263,7 @@ impl Assignment {
     ) -> (Vec<RequestedPartition>, Option<Instant>) {
         let mut asked = Vec::new();
         let mut next = None::<Instant>;
-        if self.buffered_bytes >= config.prefetch_bytes {
+        if self.is_idle || self.buffered_bytes >= config.prefetch_bytes {
             return (asked, next);
         }
         let mut leaders_to_wake = BTreeSet::new();

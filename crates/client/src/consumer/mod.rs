@@ -344,6 +344,11 @@ impl Consumer {
     /// Waits for records. Each turn of the loop returns or waits, so it can't spin.
     async fn poll_until(&mut self, deadline: Instant, limit: PollLimit) -> Result<Vec<ConsumerRecord>, ConsumeError> {
         self.before_last_poll.clear();
+        if !limit.is_reached() {
+            self.shared.lock().resume_fetching();
+        } else if !self.shared.client.read_memory.has_room() {
+            self.release_memory();
+        }
         loop {
             self.check_errors()?;
             let PolledRecords { records, lacks_memory, .. } = self.take_records(limit);
@@ -357,7 +362,7 @@ impl Consumer {
             }
             let woken = async {
                 if lacks_memory {
-                    self.shared.client.read_memory.wait_for_room().await;
+                    self.shared.client.read_memory.wait_until_can_decode().await;
                 } else {
                     self.shared.arrived.notified().await;
                 }
@@ -367,6 +372,14 @@ impl Consumer {
                 return Ok(Vec::new());
             }
         }
+    }
+
+    /// Drops all records, so that other readers can use their memory. They are fetched again when a poll asks for them.
+    fn release_memory(&mut self) {
+        if let Some(current) = self.current.take() {
+            self.restart_at(current.id, current.next);
+        }
+        self.shared.lock().release_memory();
     }
 
     /// Fails with the next error that has no records before it.
@@ -401,11 +414,11 @@ impl Consumer {
         let mut out = PolledRecords::default();
         while !limit.is_reached() && !out.is_full() {
             if self.current.is_none() {
-                if !self.shared.client.read_memory.has_room() {
-                    out.lacks_memory = true;
-                    break;
-                }
-                let Some(batch) = self.shared.lock().take_batch(&self.shared.config) else { break };
+                let mut assignment = self.shared.lock();
+                out.lacks_memory = assignment.next_batch_waits(&self.shared.client.read_memory);
+                let batch = if out.lacks_memory { None } else { assignment.take_batch(&self.shared.config) };
+                drop(assignment);
+                let Some(batch) = batch else { break };
                 match CurrentBatch::new(&batch, &self.shared) {
                     Ok(current) => self.current = current,
                     Err(error) => self.on_undecodable_batch(&batch, error),

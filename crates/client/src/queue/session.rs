@@ -4,20 +4,19 @@ use std::collections::BTreeMap;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use highwater_proto::{error_from_status, v1};
+use highwater_proto::{Inbound, MESSAGE_SIZE_MAX, error_from_status, status_from_error, v1};
 use highwater_types::{ErrorCode, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::{Response, Status};
+use tonic::Status;
 
-use crate::call::queues_client;
 use crate::channels::StreamChannel;
 use crate::queue::partition::Ack;
 use crate::queue::turns::Turn;
-use crate::read_memory::ReadMemory;
+use crate::read_memory::{NO_ROOM, ReadMemory};
 
 /// The session ends if its stream is silent for so much longer than a request may wait for records. A leader itself
 /// waits for the coordinator for up to 5 s.
@@ -57,17 +56,12 @@ impl Session {
     /// for decoding them.
     pub fn new(channel: StreamChannel, open: v1::OpenShareSession, memory: ReadMemory) -> Self {
         let (requests, receiver) = mpsc::unbounded_channel();
-        let mut client = queues_client(channel.channel.clone());
+        let receiver = UnboundedReceiverStream::new(receiver);
         let opening =
-            async move { client.share_fetch(UnboundedReceiverStream::new(receiver)).await.map(Response::into_inner) };
-        let admit = move |response: v1::ShareResponse| {
-            let memory = has_records(&response).then(|| memory.clone());
-            async move {
-                memory.unwrap_or_default().wait_for_room().await;
-                Ok(response)
-            }
-        };
-        let responses = futures::stream::once(opening).try_flatten().and_then(admit).boxed();
+            Inbound::call(channel.channel.clone(), "/highwater.v1.Queues/ShareFetch", receiver, MESSAGE_SIZE_MAX);
+        let messages = |mut all: Inbound<_>| stream::poll_fn(move |cx| all.poll_message(cx).map(Result::transpose));
+        let responses = stream::once(opening).map_ok(messages).try_flatten();
+        let responses = responses.and_then(move |response| admit(response, memory.clone())).boxed();
         let number = open.number;
         let open = Some(open);
         Self { number, fetch: None, acks: BTreeMap::new(), open, requests, responses, connection: channel }
@@ -101,7 +95,15 @@ impl Session {
     }
 }
 
-fn has_records(response: &v1::ShareResponse) -> bool {
-    let Some(v1::share_response::Result::Fetched(fetched)) = &response.result else { return false };
-    fetched.partitions.iter().any(|partition| !partition.records.is_empty())
+/// Charges the records of a response, and waits until they can be decoded. Ends the session if they do not fit.
+async fn admit(mut response: v1::ShareResponse, memory: ReadMemory) -> Result<v1::ShareResponse, Status> {
+    if let Some(v1::share_response::Result::Fetched(fetched)) = &mut response.result
+        && fetched.partitions.iter().any(|partition| !partition.records.is_empty())
+    {
+        if !memory.admit_fetched(fetched.partitions.iter_mut().map(|partition| &mut partition.records)) {
+            return Err(status_from_error(v1::Error::new(ErrorCode::Throttled, NO_ROOM)));
+        }
+        memory.wait_until_can_decode().await;
+    }
+    Ok(response)
 }

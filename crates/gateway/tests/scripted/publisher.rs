@@ -147,19 +147,24 @@ async fn a_request_waits_only_once_for_missing_partitions() {
 }
 
 #[tokio::test]
-async fn a_client_gets_only_its_share_of_the_memory_for_decompressed_requests() {
-    let limits = GatewayLimits { message_bytes_max: 1 << 20, ..GatewayLimits::default() };
-    let test = TestGateway::with_limits(1, limits).await;
-    test.fake.change_leader("t", 0, None);
-    let record = v1::PublishRecord { value: Some(vec![0; 900_000].into()), ..Default::default() };
-    let request = v1::PublishRequest { records: vec![record], ..publish("t", "") };
-    let client = test.connect().await.send_compressed(tonic::codec::CompressionEncoding::Gzip);
-    let call = |_| {
-        let (mut client, request) = (client.clone(), request.clone());
-        Box::pin(async move { client.publish(request).await })
-    };
-    let (first, ..) = soon(futures::future::select_all((0..8).map(call))).await;
-    assert_eq!(error_from_status(&first.unwrap_err()).error_code(), ErrorCode::Throttled);
+async fn a_client_gets_only_its_share_of_the_memory_for_requests_with_or_without_compression() {
+    for is_compressed in [true, false] {
+        let limits = GatewayLimits { message_bytes_max: 256 << 10, ..GatewayLimits::default() };
+        let test = TestGateway::with_limits(1, limits).await;
+        test.fake.change_leader("t", 0, None);
+        let record = v1::PublishRecord { value: Some(vec![0; 200_000].into()), ..Default::default() };
+        let request = v1::PublishRequest { records: vec![record], ..publish("t", "") };
+        let mut client = test.connect().await;
+        if is_compressed {
+            client = client.send_compressed(tonic::codec::CompressionEncoding::Gzip);
+        }
+        let call = |_| {
+            let (mut client, request) = (client.clone(), request.clone());
+            Box::pin(async move { client.publish(request).await })
+        };
+        let (first, ..) = soon(futures::future::select_all((0..40).map(call))).await;
+        assert_eq!(error_from_status(&first.unwrap_err()).error_code(), ErrorCode::Throttled);
+    }
 }
 
 #[tokio::test]

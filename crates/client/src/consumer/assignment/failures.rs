@@ -115,7 +115,10 @@ impl Assignment {
     pub fn stalled(&self) -> impl Iterator<Item = &StalledPartition> {
         self.iter()
             .filter(|partition| (!partition.paused || partition.leader.is_none()) && !partition.failed)
-            .filter_map(|partition| partition.stall.as_ref())
+            .filter_map(|partition| {
+                let memory_wait = self.memory_wait.as_ref().filter(|(id, _)| *id == partition.id);
+                partition.stall.as_ref().or(memory_wait.map(|(_, stall)| stall))
+            })
     }
 
     /// Returns whether the supervisor has to look up positions.

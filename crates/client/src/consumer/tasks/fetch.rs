@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_env::Backoff;
-use highwater_proto::{MESSAGE_SIZE_MAX, PartitionKey as _, error_from_status, topic_id_bytes, v1};
+use highwater_proto::{Inbound, MESSAGE_SIZE_MAX, PartitionKey as _, error_from_status, topic_id_bytes, v1};
 use highwater_types::{BrokerId, IsolationLevel, Offset, TopicPartition};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::{Response, Status, Streaming};
-use v1::data_client::DataClient;
+use tonic::Status;
 
 use crate::channels::StreamChannel;
 use crate::consumer::aborted::AbortedTransactions;
@@ -25,11 +24,14 @@ use crate::consumer::shared::ConsumerShared;
 use crate::deadline::deadline_after;
 use crate::error::is_access_denial;
 use crate::offsets;
+use crate::read_memory::SMALL_BYTES;
 
 /// A broker may wait for records for `fetch_wait_max`. After that, its stream may be silent for this long.
 const RESPONSE_GRACE: Duration = Duration::from_secs(10);
 /// The most requests in flight. Each asks for other partitions, so more would be of little use.
 const REQUESTS_MAX: usize = 8;
+/// The pause between two checks whether the client's readers have memory again.
+const MEMORY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The task that fetches from one broker.
 pub(crate) struct Fetcher {
@@ -44,6 +46,8 @@ pub(crate) struct Fetcher {
     responded_up_to: Option<Instant>,
     backoff: Backoff,
     reconnect_at: Option<Instant>,
+    /// True once a response was discarded, until there is memory for it.
+    needs_memory: bool,
 }
 
 /// A Fetch stream to the broker.
@@ -54,10 +58,10 @@ struct Stream {
     connection: StreamChannel,
 }
 
-type Responses = Streaming<v1::FetchResponse>;
+type Responses = Inbound<v1::FetchResponse>;
 
 enum StreamState {
-    Opening(BoxFuture<'static, Result<Response<Responses>, Status>>),
+    Opening(BoxFuture<'static, Result<Responses, Status>>),
     Open(Box<Responses>),
 }
 
@@ -81,6 +85,7 @@ impl Fetcher {
             responded_up_to: None,
             backoff: Backoff::new(Duration::from_millis(20), Duration::from_secs(1)),
             reconnect_at: None,
+            needs_memory: false,
         }
     }
 
@@ -121,6 +126,11 @@ impl Fetcher {
         if self.in_flight.len() >= REQUESTS_MAX {
             return None;
         }
+        let has_room = self.shared.client.read_memory.can_fetch();
+        if !has_room && (self.needs_memory || self.shared.lock().has_batches()) {
+            return Some(now + MEMORY_PAUSE);
+        }
+        self.needs_memory = false;
         let config = &self.shared.config;
         let (asked, next) = self.shared.lock().take_due(self.broker, now, config);
         if asked.is_empty() {
@@ -140,7 +150,7 @@ impl Fetcher {
             request_id: self.next_request,
             max_wait_ms: u32::try_from(config.fetch_wait_max.as_millis()).unwrap_or(u32::MAX),
             min_bytes: config.fetch_bytes_min,
-            max_bytes: config.fetch_bytes_max,
+            max_bytes: if has_room { config.fetch_bytes_max } else { SMALL_BYTES as u32 },
             partitions: asked.iter().map(partition).collect(),
             rack: config.rack.clone().unwrap_or_default(),
             to_log_end: false,
@@ -164,15 +174,13 @@ impl Fetcher {
         let stream = self.shared.client.channel_for_stream(self.broker)?;
         let channel = stream.channel.clone();
         let (requests, receiver) = mpsc::unbounded_channel();
-        let opening = async move {
-            let mut client = DataClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX);
-            client.fetch(UnboundedReceiverStream::new(receiver)).await
-        };
+        let receiver = UnboundedReceiverStream::new(receiver);
+        let opening = Inbound::call(channel, "/highwater.v1.Data/Fetch", receiver, MESSAGE_SIZE_MAX);
         Some(Stream { requests, state: StreamState::Opening(Box::pin(opening)), connection: stream })
     }
 
     /// Handles the response to a request.
-    fn on_response(&mut self, response: v1::FetchResponse) {
+    fn on_response(&mut self, mut response: v1::FetchResponse) {
         self.backoff.reset();
         let Some(request) = self.in_flight.remove(&response.request_id) else { return };
         self.responded_up_to = self.responded_up_to.max(Some(request.sent_at));
@@ -190,6 +198,15 @@ impl Fetcher {
             }
             drop(assignment);
             self.shared.arrived.notify_one();
+            return;
+        }
+        let batches = response.partitions.iter_mut().map(|result| &mut result.records);
+        if !self.shared.client.read_memory.admit_fetched(batches) {
+            self.needs_memory = true;
+            let first = response.partitions.iter().find(|result| !result.records.is_empty());
+            let mut assignment = self.shared.lock();
+            assignment.on_request_end(&request.asked, None);
+            assignment.set_memory_wait(first.and_then(|result| result.topic_partition().ok()));
             return;
         }
         let mut asked: BTreeMap<TopicPartition, &RequestedPartition> =
@@ -290,7 +307,7 @@ async fn next_response(stream: &mut Option<Stream>) -> Result<v1::FetchResponse,
     loop {
         match &mut stream.state {
             StreamState::Opening(opening) => {
-                let open = opening.as_mut().await?.into_inner();
+                let open = opening.as_mut().await?;
                 stream.state = StreamState::Open(Box::new(open));
             }
             StreamState::Open(open) => {
