@@ -21,7 +21,7 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::codec::{Codec, EncodeBody};
 use tonic::codegen::Service;
-use tonic::{Code, Status};
+use tonic::{Code, Status, transport};
 use tonic_prost::ProstCodec;
 
 use crate::request_limits::{Fields, REQUEST_ELEMENTS_MAX, RequestMessage, check_request};
@@ -65,7 +65,7 @@ impl<T: Message + Default> Inbound<T> {
     /// Calls the streaming method at `path` (`/package.Service/Method`), sends `requests`, and returns the
     /// stream of responses.
     pub async fn call<Q: Message + 'static>(
-        mut channel: impl Service<http::Request<Body>, Response = http::Response<Body>, Error = tonic::transport::Error>,
+        mut channel: impl Service<http::Request<Body>, Response = http::Response<Body>, Error = transport::Error>,
         path: &'static str,
         requests: impl Stream<Item = Q> + Send + 'static,
         message_bytes_max: usize,
@@ -79,7 +79,7 @@ impl<T: Message + Default> Inbound<T> {
         let headers = request.headers_mut();
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        let unreachable = |error: tonic::transport::Error| Status::from_error(Box::new(error));
+        let unreachable = |error: transport::Error| Status::from_error(Box::new(error));
         std::future::poll_fn(|cx| channel.poll_ready(cx)).await.map_err(unreachable)?;
         let response = channel.call(request).await.map_err(unreachable)?;
         Self::of_response(response, message_bytes_max)

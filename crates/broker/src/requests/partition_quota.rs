@@ -40,7 +40,7 @@ impl<'a> PartitionQuota<'a> {
 
     pub async fn create_topic(&self, caller: &Caller, topic: CreateTopic) -> Result<TopicState, RequestError> {
         let expected = (!topic.validate_only).then(|| self.partitions_of_new(&topic));
-        self.meter(expected, self.admin.create_topic(caller, topic), |created| created.partitions.len()).await
+        self.meter(expected, Box::pin(self.admin.create_topic(caller, topic)), |created| created.partitions.len()).await
     }
 
     /// Returns the number of partitions that creating `topic` is expected to add.
@@ -61,7 +61,7 @@ impl<'a> PartitionQuota<'a> {
         let before = self.admin.link.image().topic_by_name(&change.name).map_or(0, |topic| topic.partitions.len());
         let added = |altered: &TopicState| altered.partitions.len().saturating_sub(before);
         let expected = (change.partitions as usize).saturating_sub(before).max(change.new_partitions.len());
-        self.meter(counts.then_some(expected), self.admin.alter_topic(caller, change), added).await
+        self.meter(counts.then_some(expected), Box::pin(self.admin.alter_topic(caller, change)), added).await
     }
 
     pub async fn delete_topic(&self, caller: &Caller, topic: TopicToDelete) -> Result<TopicId, RequestError> {
@@ -71,7 +71,7 @@ impl<'a> PartitionQuota<'a> {
             TopicToDelete::Id(id, _) => image.topic(*id),
         };
         let partitions = known.map_or(0, |known| known.partitions.len());
-        self.meter(Some(partitions), self.admin.delete_topic(caller, topic), |_| partitions).await
+        self.meter(Some(partitions), Box::pin(self.admin.delete_topic(caller, topic)), |_| partitions).await
     }
 
     /// Returns how long the client has to wait after this request. `None`: it is not told to wait, because it could

@@ -70,7 +70,7 @@ async fn parallel_creations_of_topics_share_the_quota_and_failed_ones_are_refund
         quota.create_topic(&caller, topic).await.err().map(|error| error.code)
     };
     assert_eq!(create("not valid").await, Some(ErrorCode::InvalidTopicName));
-    let errors = futures::future::join_all(["a", "b", "c"].map(|name| create(name))).await;
+    let errors = futures::future::join_all(["a", "b", "c"].map(create)).await;
     assert_eq!(errors, [None, Some(ErrorCode::Throttled), Some(ErrorCode::Throttled)]);
     node.stop().await;
 }

@@ -145,11 +145,18 @@ impl Handler for ListTransactions {
         Ok(match call.listener.api.coordinator.list_transactions(&call.caller()).await {
             Err(error) => response.with_error_code(error::from_coordinator_error(&error).code()),
             Ok(found) => {
-                let has_matching_id = |transaction: &TransactionDescription| {
-                    pattern.as_ref().is_none_or(|pattern| pattern.matches(transaction.transactional_id.as_str()))
-                };
-                let matching = found.transactions.into_iter().filter(|it| matches_filters(&request, it, now_ms));
-                response.with_transaction_states(matching.filter(has_matching_id).map(listed_transaction).collect())
+                let mut listed = Vec::new();
+                for transaction in found.transactions.into_iter().filter(|it| matches_filters(&request, it, now_ms)) {
+                    if let Some(pattern) = &pattern {
+                        // The client chooses how long a match takes, so other tasks run in between.
+                        tokio::task::yield_now().await;
+                        if !pattern.matches(transaction.transactional_id.as_str()) {
+                            continue;
+                        }
+                    }
+                    listed.push(listed_transaction(transaction));
+                }
+                response.with_transaction_states(listed)
             }
         })
     }
