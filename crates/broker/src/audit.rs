@@ -419,10 +419,14 @@ pub(crate) fn partition_name(image: &ClusterImage, tp: TopicPartition) -> String
     }
 }
 
-/// Returns the name of each distinct partition that exists.
+/// Names each distinct partition that exists. Up to 100 partitions share their topic's name: `orders-0/3/4`.
 pub(crate) fn partition_names(image: &ClusterImage, partitions: &[TopicPartition]) -> String {
     let known: BTreeSet<_> = partitions.iter().filter(|tp| image.partition(**tp).is_some()).collect();
-    list(known, ", ", |tp| partition_name(image, *tp))
+    let known = Vec::from_iter(known);
+    let of_topics = known.chunk_by(|one, next| one.topic == next.topic).flat_map(|all| all.chunks(100));
+    list(of_topics, ", ", |same| {
+        same[1..].iter().fold(partition_name(image, *same[0]), |name, tp| format!("{name}/{}", tp.partition))
+    })
 }
 
 /// Returns the name of each distinct partition that exists, with the last of its offsets: `orders-3 at 42`.

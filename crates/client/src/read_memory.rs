@@ -5,7 +5,7 @@
 //!
 //! A reader checks for room, and is then charged without yielding. So a share is exceeded by at most one response or
 //! one batch for each thread. Without room, a reader still gets [`SMALL_BYTES`] at a time, so that large reads of a
-//! user do not stop its small ones.
+//! user do not stop its small ones. Only a worker keeps each response, so its fetches in flight can exceed the share.
 
 use bytes::Bytes;
 use highwater_env::{ByteShare, Charge};
@@ -70,18 +70,18 @@ impl ReadMemory {
         }
     }
 
-    /// Charges the batches of a response until they are dropped. Returns false if the response must be discarded.
-    pub fn admit_fetched<'a>(&self, batches: impl Iterator<Item = &'a mut Bytes>) -> bool {
-        let Some(shares) = &self.0 else { return true };
-        let batches: Vec<_> = batches.filter(|bytes| !bytes.is_empty()).collect();
-        if !self.can_fetch() && batches.iter().map(|bytes| bytes.len()).sum::<usize>() > SMALL_BYTES {
-            return false;
-        }
-        for bytes in batches {
+    /// Returns whether a response with so many bytes of batches can be kept.
+    pub fn admits_fetched(&self, bytes: usize) -> bool {
+        bytes <= SMALL_BYTES || self.can_fetch()
+    }
+
+    /// Charges the batches of a response until they are dropped.
+    pub fn charge_fetched<'a>(&self, batches: impl Iterator<Item = &'a mut Bytes>) {
+        let Some(shares) = &self.0 else { return };
+        for bytes in batches.filter(|bytes| !bytes.is_empty()) {
             let charge = shares.fetched.charge(bytes.len());
             *bytes = Bytes::from_owner(ChargedBytes { bytes: std::mem::take(bytes), _charge: charge });
         }
-        true
     }
 
     /// Returns whether `batch` can be decoded now.

@@ -17,6 +17,9 @@ use prost::Message;
 use crate::{CoordinatorRecord, Growth, Write};
 
 const BYTES_SETTING: &str = "limits.bytes_per_coordinator_max";
+/// Each user can hold this fraction of the limit on bytes, whatever the others hold.
+const GUARANTEED_FRACTION: usize = 64;
+
 /// The most records in one write, which is one batch.
 const RECORDS_MAX: usize = 500;
 
@@ -91,17 +94,19 @@ impl Creators {
     pub fn admit(&mut self, user: Option<&ShareOwner>, growth: &Growth<'_>) -> Result<(), LimitReached> {
         let id = || growth.id.to_owned();
         let free = self.bytes_max.saturating_sub(self.bytes);
-        if growth.bytes > free {
+        let creator = self.ids.get(growth.id).and_then(|entry| entry.creator.as_ref());
+        let held = creator.or(user).map(|charged| self.users.get(charged).copied().unwrap_or_default());
+        // Assignments grow with their topics, also beyond the limit. That must not lock out other users.
+        let is_guaranteed = held.is_some_and(|held| held.bytes + growth.bytes <= self.bytes_max / GUARANTEED_FRACTION);
+        if growth.bytes > free && !is_guaranteed {
             return Err(LimitReached::Bytes { id: id(), found: self.bytes, max: self.bytes_max });
         }
-        let creator = self.ids.get(growth.id).and_then(|entry| entry.creator.as_ref());
-        let Some(charged) = creator.or(user) else { return Ok(()) };
-        let held = self.users.get(charged).copied().unwrap_or_default();
+        let Some(held) = held else { return Ok(()) };
         // A shard that has no id left rejects the request itself.
         if let Some(new) = growth.new.as_ref().filter(|new| new.free > 0 && !fits_share(held.ids, 1, new.free)) {
             return Err(LimitReached::ShareOfIds { id: id(), setting: new.setting });
         }
-        if !fits_share(held.bytes, growth.bytes, free) {
+        if !is_guaranteed && !fits_share(held.bytes, growth.bytes, free) {
             return Err(LimitReached::ShareOfBytes { id: id(), held: held.bytes });
         }
         if creator.is_none() {
@@ -238,5 +243,15 @@ mod tests {
         creators.admit(Some(&ShareOwner::Address(None)), &Growth { id: "a", bytes: 1, new: None }).unwrap();
         assert_eq!(creators.take_unsaved(), None);
         assert!(creators.ids.is_empty() && creators.users.is_empty());
+    }
+
+    #[test]
+    fn a_small_user_is_admitted_although_another_has_grown_beyond_the_limit() {
+        let mut creators = Creators::new(6400);
+        creators.update("grown", |entry| entry.bytes = 7000);
+        let bob = ShareOwner::Address(None);
+        let growth = |bytes| Growth { id: "new", bytes, new: None };
+        assert!(creators.admit(Some(&bob), &growth(101)).is_err());
+        assert!(creators.admit(Some(&bob), &growth(100)).is_ok());
     }
 }

@@ -45,7 +45,8 @@ impl RequestBudget {
     /// Lets `share` grow until it covers the last request. Fails if the client has its share of the budget.
     pub fn cover(&self, share: &mut RequestShare, client: &Caller) -> Result<(), v1::Error> {
         let needed = share.largest.0.load(Relaxed) / SLOT_BYTES;
-        let message = "this client has reached its share of the memory for publish requests; try again later";
+        let message = "this client has reached its share of the memory for publish requests; try again later, \
+                       or close idle streams, which keep the memory of their largest request";
         while share.slots.len() < needed {
             let slot = self.0.try_acquire(client.share_owner());
             share.slots.push(slot.ok_or_else(|| v1::Error::new(ErrorCode::Throttled, message))?);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use highwater_proto::{Inbound, MESSAGE_SIZE_MAX, error_from_status, status_from_error, v1};
+use highwater_proto::{Inbound, MESSAGE_SIZE_MAX, error_from_status, v1};
 use highwater_types::{ErrorCode, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -16,7 +16,7 @@ use tonic::Status;
 use crate::channels::StreamChannel;
 use crate::queue::partition::Ack;
 use crate::queue::turns::Turn;
-use crate::read_memory::{NO_ROOM, ReadMemory};
+use crate::read_memory::ReadMemory;
 
 /// The session ends if its stream is silent for so much longer than a request may wait for records. A leader itself
 /// waits for the coordinator for up to 5 s.
@@ -95,15 +95,36 @@ impl Session {
     }
 }
 
-/// Charges the records of a response, and waits until they can be decoded. Ends the session if they do not fit.
+/// Charges the records of a response, and waits until they can be decoded. They are kept even if they do not fit,
+/// because they are locked already: discarding them would use up one of their deliveries.
 async fn admit(mut response: v1::ShareResponse, memory: ReadMemory) -> Result<v1::ShareResponse, Status> {
     if let Some(v1::share_response::Result::Fetched(fetched)) = &mut response.result
         && fetched.partitions.iter().any(|partition| !partition.records.is_empty())
     {
-        if !memory.admit_fetched(fetched.partitions.iter_mut().map(|partition| &mut partition.records)) {
-            return Err(status_from_error(v1::Error::new(ErrorCode::Throttled, NO_ROOM)));
-        }
+        memory.charge_fetched(fetched.partitions.iter_mut().map(|partition| &mut partition.records));
         memory.wait_until_can_decode().await;
     }
     Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_env::FairBytes;
+    use highwater_security::ShareOwner;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn locked_records_are_kept_beyond_the_share() {
+        let [fetched, decoded] = [1 << 20; 2].map(|bytes| FairBytes::new(bytes).share(ShareOwner::Address(None)));
+        let full = fetched.charge(1 << 20);
+        let memory = ReadMemory::new(fetched, decoded);
+        let partitions = vec![v1::AcquiredPartition { records: vec![0; 1 << 20].into(), ..Default::default() }];
+        let result = Some(v1::share_response::Result::Fetched(v1::ShareFetched { partitions }));
+        let kept = admit(v1::ShareResponse { result, ..Default::default() }, memory.clone()).await.unwrap();
+        drop(full);
+        assert!(!memory.can_fetch());
+        drop(kept);
+        assert!(memory.can_fetch());
+    }
 }

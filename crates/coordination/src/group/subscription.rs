@@ -262,7 +262,7 @@ mod tests {
         for period in 0..2 {
             patterns.on_time(CompiledPatterns::PERIOD * period);
             for expected in [PatternError::TooComplex, PatternError::TooManyLarge] {
-                assert_eq!(patterns.compile(by_pattern(".*a[ab]{100}z"), None).unwrap_err().1, expected);
+                assert_eq!(patterns.compile(by_pattern(".*a[ab]{1000}z"), None).unwrap_err().1, expected);
             }
         }
     }

@@ -15,6 +15,8 @@ const COMPILED_BYTES_MAX: usize = 1 << 20;
 const LENGTH_MAX: usize = 64 << 10;
 /// A [`TopicPattern`] is large if its text is longer than this, in bytes.
 const SMALL_LENGTH_MAX: usize = 2 << 10;
+/// The most classes beyond ASCII in a pattern that ignores case. Folding the case of one takes up to 4 ms.
+const FOLDED_CLASSES_MAX: usize = 4;
 
 /// A pattern that is matched against whole names.
 #[derive(Debug, Clone)]
@@ -44,15 +46,29 @@ pub enum PatternError {
          use fewer repetitions and at most {SMALL_LENGTH_MAX} bytes, or subscribe to topics by name"
     )]
     TooManyLarge,
+    #[error(
+        "a pattern that ignores case has at most {FOLDED_CLASSES_MAX} classes beyond ASCII: use classes such as [a-z]"
+    )]
+    TooManyFolded,
+}
+
+/// Rejects a pattern that would take long to parse, which no limit on its compiled size covers.
+fn check_cost(pattern: &str) -> Result<(), PatternError> {
+    if pattern.len() > LENGTH_MAX {
+        return Err(PatternError::TooLong { length: pattern.len() });
+    }
+    let has_flag = |group: &str| group.chars().take_while(char::is_ascii_alphabetic).any(|flag| flag == 'i');
+    let ignores_case = pattern.split("(?").skip(1).any(has_flag);
+    let escapes = [r"\p", r"\P", r"\D", r"\S", r"\W", r"\x{", "[:^"].map(|start| pattern.matches(start).count());
+    let wide_classes = escapes.iter().sum::<usize>() + pattern.chars().filter(|it| !it.is_ascii()).count();
+    if ignores_case && wide_classes > FOLDED_CLASSES_MAX { Err(PatternError::TooManyFolded) } else { Ok(()) }
 }
 
 impl NamePattern {
     /// Compiles a pattern in RE2/J's syntax. Fails if the syntax is wrong, or if the compiled pattern would be too
     /// large.
     pub fn parse(pattern: &str) -> Result<Self, PatternError> {
-        if pattern.len() > LENGTH_MAX {
-            return Err(PatternError::TooLong { length: pattern.len() });
-        }
+        check_cost(pattern)?;
         let whole = format!(r"\A(?:{})\z", translate(pattern)?);
         let regex = RegexBuilder::new(&whole).size_limit(COMPILED_BYTES_MAX).build();
         regex.map(|regex| Self { regex }).map_err(|_| PatternError::TooLarge)
@@ -151,6 +167,9 @@ mod tests {
             }
         }
         assert_eq!(NamePattern::parse("(?:a{1000}){1000}").unwrap_err(), PatternError::TooLarge);
+        let folded = r"\p{Any}".repeat(5);
+        assert!(NamePattern::parse(&folded).is_ok());
+        assert_eq!(NamePattern::parse(&format!("(?si){folded}")).unwrap_err(), PatternError::TooManyFolded);
         let long = "a".repeat(LENGTH_MAX + 1);
         assert_eq!(NamePattern::parse(&long).unwrap_err(), PatternError::TooLong { length: LENGTH_MAX + 1 });
     }

@@ -103,7 +103,7 @@ fn describe_elections(topic: &TopicState, traces: &ElectionTraces) -> Finding {
         "Print them with `highwater log dump DIRECTORY --records`, and write the missing records again. Then remove \
          the directories, which their brokers notice at the next start."
     } else if discarded.is_empty() {
-        why += &format!(" No longer log is known. The elected one ended at {ends}.{}", harmless_cause(topic));
+        why += &format!(" No better log is known. The elected one ended at {ends}.{}", harmless_cause(topic));
         "Compare that with what the producers wrote, because it is possible that nothing was lost. Write only the \
          missing records again."
     } else {

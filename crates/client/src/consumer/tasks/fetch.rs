@@ -200,8 +200,8 @@ impl Fetcher {
             self.shared.arrived.notify_one();
             return;
         }
-        let batches = response.partitions.iter_mut().map(|result| &mut result.records);
-        if !self.shared.client.read_memory.admit_fetched(batches) {
+        let memory = &self.shared.client.read_memory;
+        if !memory.admits_fetched(response.partitions.iter().map(|result| result.records.len()).sum()) {
             self.needs_memory = true;
             let first = response.partitions.iter().find(|result| !result.records.is_empty());
             let mut assignment = self.shared.lock();
@@ -209,6 +209,7 @@ impl Fetcher {
             assignment.set_memory_wait(first.and_then(|result| result.topic_partition().ok()));
             return;
         }
+        memory.charge_fetched(response.partitions.iter_mut().map(|result| &mut result.records));
         let mut asked: BTreeMap<TopicPartition, &RequestedPartition> =
             request.asked.iter().map(|asked| (asked.id, asked)).collect();
         let mut hints = Vec::new();
