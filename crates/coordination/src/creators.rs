@@ -64,7 +64,7 @@ struct Entry {
     /// Zero: the id does not exist.
     bytes: usize,
     creator: Option<ShareOwner>,
-    /// Whether the log has a record of the creator.
+    /// True once the log has a record of the creator.
     is_stored: bool,
 }
 

@@ -171,7 +171,7 @@ pub trait Shard {
     }
 }
 
-/// What a request may add to a group or a transactional id.
+/// The state that a request may add to a group or a transactional id.
 #[derive(Debug)]
 pub struct Growth<'a> {
     pub id: &'a str,

@@ -48,7 +48,7 @@ impl Drop for SentRecords {
         let deliveries = std::mem::take(&mut self.deliveries);
         runtime.spawn(async move {
             for delivery in deliveries.into_iter().flatten() {
-                // Nobody waits for the outcome any more.
+                // The call was cancelled, so the outcome is not reported.
                 let _ = delivery.await;
             }
             drop(charge);

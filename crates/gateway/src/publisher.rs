@@ -63,7 +63,7 @@ type PublisherKey = (String, String);
 pub(crate) struct Publishers {
     max: usize,
     slots: Mutex<SessionSlots>,
-    /// One for each publisher that has a request in progress.
+    /// Each publisher that has a request in progress holds one of these slots.
     active: FairSlots<ShareOwner>,
 }
 

@@ -47,7 +47,7 @@ struct PlacedType {
 
 struct Api {
     services: Vec<ServiceDescriptor>,
-    /// By name. A type is on the page of its service, or on the shared page if several services use it.
+    /// The key is a type's name. A type is on the page of its service, or on the shared page if several use it.
     types: BTreeMap<String, PlacedType>,
 }
 

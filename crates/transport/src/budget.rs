@@ -47,10 +47,10 @@ pub struct RequestShare {
     permit: Option<OwnedSemaphorePermit>,
     /// The permits for large requests that have not fully arrived.
     while_incomplete: Option<OwnedSemaphorePermit>,
-    /// What the request takes of its user's share. A complete request keeps it, because a client can make it wait for
+    /// The charges against the user's share. A complete request keeps them, because a client can make it wait for
     /// long, for example behind a JoinGroup request.
     of_user: Vec<Charge<ShareOwner>>,
-    /// What `while_incomplete` takes of the user's share for large requests.
+    /// The charges for `while_incomplete`, against the user's share for large requests.
     of_user_while_incomplete: Vec<Charge<ShareOwner>>,
     /// Set if the request may exceed the budget: see [`Budget::overdraft`].
     overdraft: Option<OwnedSemaphorePermit>,

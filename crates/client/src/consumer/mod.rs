@@ -84,7 +84,7 @@ struct PolledRecords {
     records: Vec<ConsumerRecord>,
     /// The bytes that were allocated for the records and for their decompressed batches.
     allocated: usize,
-    /// Whether the poll has ended because the client's [`ReadMemory`](crate::read_memory::ReadMemory) has no room.
+    /// True if the poll has ended because the client's [`ReadMemory`](crate::read_memory::ReadMemory) has no room.
     lacks_memory: bool,
 }
 
