@@ -467,7 +467,7 @@ def mirror_failing(machines):
     source.configure("broker", listen=address, data_dirs=[str(machines.data(9))], journal_bytes="1MiB")
     machines.start(9)
     (sources / "old.toml").write_text(f'bootstrap = ["{address}"]\n')
-    machines.wait(f"highwater cluster describe -b {address}", "online")
+    machines.wait_until_online([1], f"-b {address}")
     create = f"highwater topic create payments -b {address}; seq 5 | highwater produce payments -b {address}"
     machines.run(f"{create}; highwater mirror create old --wait")
     machines.run(f"highwater topic delete payments --yes -b {address}; {create}")

@@ -103,7 +103,7 @@ class Machines(contextlib.ExitStack):
         self.start(*self.nodes)
         brokers = [number for number, node in self.nodes.items() if "broker" in node.config]
         replicas = replicas or brokers
-        self.wait("highwater cluster describe", lambda output: output.count("online") == len(brokers))
+        self.wait_until_online(brokers)
         configs = " ".join(f"--config {config}" for config in topic_configs)
         self.run(f"highwater topic create orders --replication-factor {len(replicas)} {configs} --timeout {WAIT_S}")
         if len(brokers) > 1:
@@ -144,6 +144,12 @@ class Machines(contextlib.ExitStack):
             until(script, is_met, WAIT_S, pause_s=0.3)
         except AssertionError as error:
             raise AssertionError(f"{error}\n{done.stdout}{done.stderr}") from None
+
+    def wait_until_online(self, brokers, flags=""):
+        def online(output):
+            return {it["id"] for it in json.loads(output)["brokers"] if it["state"] == "online"}
+
+        self.wait(f"highwater cluster describe --output json {flags}", lambda it: it and online(it) >= set(brokers))
 
     def wait_for_partition(self, condition, first="true"):
         script = f"{first} >/dev/null; highwater topic describe orders --output json"
