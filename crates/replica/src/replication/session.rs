@@ -218,7 +218,7 @@ async fn warn_if_missing(
     tracing::warn!(
         %follower, partitions = missed, since = ?MISSED_AFTER,
         "a follower does not fetch from this broker, though the controllers consider it online: the link between the \
-         two brokers may be cut"
+         two brokers may be cut, or the follower can't open its replicas"
     );
     tokio::select! {
         biased;
