@@ -64,6 +64,12 @@ impl<K: Ord + Clone> ByteShare<K> {
         own.saturating_add(bytes) <= (left_by_others / 4 * 3).max(self.pool.total / GUARANTEED_FRACTION)
     }
 
+    /// Returns whether the client holds more than each client can always hold.
+    pub fn exceeds_guarantee(&self) -> bool {
+        let held = self.pool.held.lock();
+        held.by_client.get(&self.client).is_some_and(|own| *own > self.pool.total / GUARANTEED_FRACTION)
+    }
+
     /// Waits until [`has_room`](Self::has_room) is true.
     pub async fn wait_for_room(&self, bytes: usize) {
         loop {

@@ -14,6 +14,7 @@ mod fair_limiter;
 mod fair_slots;
 mod first_bytes;
 mod forward_writes;
+mod frame_scanner;
 mod log_limiter;
 mod net;
 mod newest_connections;
@@ -30,6 +31,7 @@ pub use fair_bytes::{ByteShare, Charge, FairBytes};
 pub use fair_limiter::{FairLimiter, FairPermit};
 pub use fair_slots::{FairSlots, Slot};
 pub use first_bytes::{ClientProtocol, FIRST_BYTES, reject_http1};
+pub use frame_scanner::{FrameHeader, FrameScanner};
 pub use log_limiter::{KeyedLogLimiter, LogLimiter};
 pub use net::{
     BoxedIo, CertificateNames, Io, Listener, ListenerRole, NODE_AGENT, Net, Peer, TcpNet, channel, foreign_channel,

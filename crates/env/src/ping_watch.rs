@@ -14,17 +14,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::transport::server::Connected;
 
+use crate::frame_scanner::{FLAG_ACK, FrameScanner};
+
 /// The keep-alive timeout to give to hyper for a connection with a [`PingWatch`].
 pub const PING_TIMEOUT_OFF: Duration = Duration::from_secs(365 * 86_400);
 
 /// A frame is slow if it takes longer than this to arrive.
 const SLOW_FRAME: Duration = Duration::from_secs(1);
-
-// RFC 9113, sections 3.4, 4.1 and 6.7.
-const PREFACE_BYTES: usize = 24;
-const HEADER_BYTES: usize = 9;
-const TYPE_PING: u8 = 6;
-const FLAG_ACK: u8 = 1;
 
 /// An HTTP/2 connection that fails with [`io::ErrorKind::TimedOut`] if its peer shows no sign of life:
 /// - for `timeout`, while a ping is not acknowledged;
@@ -67,16 +63,15 @@ impl<T> PingWatch<T> {
     /// Watches a new connection that this process has opened. Updates `slow_arrival` while a slow frame is arriving,
     /// because the calls on the connection see only whole frames.
     pub fn client(io: T, timeout: Duration, slow_arrival: Option<LastArrival>) -> Self {
-        Self { slow_arrival, ..Self::new(io, timeout, PREFACE_BYTES, 0) }
+        Self { slow_arrival, ..Self::new(io, timeout, FrameScanner::from_client(), FrameScanner::default()) }
     }
 
     /// Watches a new connection that this process has accepted.
     pub fn server(io: T, timeout: Duration) -> Self {
-        Self::new(io, timeout, 0, PREFACE_BYTES)
+        Self::new(io, timeout, FrameScanner::default(), FrameScanner::from_client())
     }
 
-    fn new(io: T, timeout: Duration, sent_preface: usize, received_preface: usize) -> Self {
-        let [sent, received] = [sent_preface, received_preface].map(|skip| FrameScanner { skip, ..Default::default() });
+    fn new(io: T, timeout: Duration, sent: FrameScanner, received: FrameScanner) -> Self {
         Self {
             io,
             timeout,
@@ -97,10 +92,10 @@ impl<T> PingWatch<T> {
         }
     }
 
-    fn note_partial_frame(&mut self) {
+    fn note_partial_frame(&mut self, frame: u64) {
         let (number, began) = self.partial_frame;
-        if number != self.received.frames {
-            self.partial_frame = (self.received.frames, Instant::now());
+        if number != frame {
+            self.partial_frame = (frame, Instant::now());
         } else if began.elapsed() >= SLOW_FRAME {
             self.slow_arrival.iter().for_each(LastArrival::update);
         }
@@ -123,7 +118,7 @@ impl<T> PingWatch<T> {
     }
 
     fn scan_sent(&mut self, cx: &mut Context<'_>, bytes: &[u8]) {
-        if self.sent.finds_ping(bytes, 0) {
+        if finds_ping(&mut self.sent, bytes, 0) {
             self.awaits_ack = true;
             self.restart_timer();
             // The next read starts the timer.
@@ -136,11 +131,11 @@ impl<T: AsyncRead + Unpin> AsyncRead for PingWatch<T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let Poll::Ready(result) = Pin::new(&mut self.io).poll_read(cx, buf) else { return self.poll_silence(cx) };
-        if self.received.finds_ping(&buf.filled()[before..], FLAG_ACK) {
+        if finds_ping(&mut self.received, &buf.filled()[before..], FLAG_ACK) {
             self.awaits_ack = false;
         }
-        if self.received.skip > 0 {
-            self.note_partial_frame();
+        if let Some(frame) = self.received.partial_frame() {
+            self.note_partial_frame(frame);
         }
         self.restart_timer();
         Poll::Ready(result)
@@ -195,36 +190,11 @@ impl<T: Connected> Connected for PingWatch<T> {
     }
 }
 
-/// Finds the headers of frames in one direction of a connection.
-#[derive(Default)]
-struct FrameScanner {
-    /// The bytes until the next header.
-    skip: usize,
-    header: [u8; HEADER_BYTES],
-    header_length: usize,
-    /// The number of headers so far.
-    frames: u64,
-}
-
-impl FrameScanner {
-    /// Takes the next bytes. Returns whether they complete the header of a PING whose flag ACK equals `ack`.
-    fn finds_ping(&mut self, mut bytes: &[u8], ack: u8) -> bool {
-        let mut is_found = false;
-        loop {
-            let skipped = self.skip.min(bytes.len());
-            self.skip -= skipped;
-            let Some((byte, rest)) = bytes[skipped..].split_first() else { return is_found };
-            bytes = rest;
-            self.header[self.header_length] = *byte;
-            self.header_length = (self.header_length + 1) % HEADER_BYTES;
-            if self.header_length == 0 {
-                let [high, middle, low, kind, flags, ..] = self.header;
-                self.skip = u32::from_be_bytes([0, high, middle, low]) as usize;
-                self.frames += 1;
-                is_found |= kind == TYPE_PING && flags & FLAG_ACK == ack;
-            }
-        }
-    }
+/// Scans the next bytes. Returns whether they complete a PING whose flag ACK equals `ack`.
+fn finds_ping(frames: &mut FrameScanner, bytes: &[u8], ack: u8) -> bool {
+    let mut is_found = false;
+    frames.scan(bytes, |frame| is_found |= frame.is_ping(ack));
+    is_found
 }
 
 #[cfg(test)]
@@ -233,6 +203,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+    use crate::frame_scanner::{PREFACE_BYTES, TYPE_PING};
 
     const TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -29,6 +29,7 @@ mod produce_session;
 mod queue_wire;
 mod queues;
 mod quota_pause;
+mod read_ahead;
 mod reassignment_wire;
 mod reports;
 mod request_count;

@@ -3,8 +3,7 @@
 //! A decoder collects a message until it is complete. So each piece of a request's body is charged before the decoder
 //! gets it. The charge ends when the decoder has a whole message and asks for more.
 //!
-//! - Each connection has an allowance of [`ALLOWANCE_BYTES`]. So ordinary requests take no lock, and never wait for
-//!   other connections.
+//! - Each connection has an allowance of [`ALLOWANCE_BYTES`]. So small requests never wait for other connections.
 //! - A message that does not fit takes a share of a [`Budget`](highwater_transport::Budget), which grows as the message
 //!   arrives. Its stream waits while the budget, or its user's share of it, has no room. The connection is closed if it
 //!   sends too slowly while others wait.
@@ -40,7 +39,7 @@ use super::request_count::CallCounter;
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// The bytes of requests that a connection may be receiving without a share of the budget.
-const ALLOWANCE_BYTES: usize = 4 << 20;
+const ALLOWANCE_BYTES: usize = 256 << 10;
 /// The number of streams of a connection that may wait for the budget. Their unread bytes leave room for one more
 /// stream in the connection's HTTP/2 window.
 const WAITING_STREAMS_MAX: usize = (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES) as usize - 1;
@@ -52,6 +51,9 @@ pub(crate) fn charge_request(clients: &Clients, request: http::Request<Body>) ->
     let counter = CallCounter::new(clients, &request);
     let client = request.extensions().get::<ClientIdentity>();
     let user = client.map(|client| ShareOwner::new(&client.principal, client.address));
+    if let Some(user) = &user {
+        memory.first_caller.get_or_init(|| user.clone());
+    }
     request.map(|body| Body::new(ChargedBody::new(body, memory, user, counter)))
 }
 
@@ -339,9 +341,9 @@ mod tests {
         for stream in &mut streams {
             received.push(stream.send(19).await.unwrap());
         }
-        // The first message may exceed the budget. The others have the allowances of their connections.
-        assert_eq!(received, [19, 3, 3, 3]);
-        assert_eq!(TestStream::begin(&connection(), 1).send(1).await.unwrap(), 1, "an ordinary request does not wait");
+        // The first message may exceed the budget. The others wait for their user's share.
+        assert_eq!(received, [19, 1, 0, 0]);
+        assert_eq!(TestStream::begin_as("bob", &connection(), 1).send(1).await.unwrap(), 1);
 
         for (stream, received) in streams.iter_mut().zip(&mut received) {
             *received += stream.send(1).await.unwrap();

@@ -22,10 +22,14 @@ use tower::layer::util::Stack;
 use tower::util::MapRequestLayer;
 
 use super::login::LoginLayer;
+use super::read_ahead::{ReadAheadLimit, count_reads};
 use super::request_memory::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, charge_request};
 use super::request_time::RequestTimeLayer;
 
-const FRAME_BYTES_MAX: u32 = 1 << 20;
+/// The largest frames of a client and of a node. Each connection buffers one frame outside of all budgets. A batch that
+/// arrives within one frame is not copied.
+const CLIENT_FRAME_BYTES_MAX: u32 = 256 << 10;
+const NODE_FRAME_BYTES_MAX: u32 = 1 << 20;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 
 /// Serves `clients` to clients and `nodes` to other nodes, until `stop` is cancelled. Returns the tasks of both
@@ -43,10 +47,11 @@ pub fn start_servers(
     let charge = MapRequestLayer::new(move |request| charge_request(&known_clients, request));
     // Authentication comes first, because the client's user has the quota.
     let layers = Stack::new(charge, Stack::new(request_time, LoginLayer(authentication)));
+    let note_call = MapRequestLayer::new(note_call_of_node);
     let limits = &parts.config.limits;
     [
-        serve(connections.clients, clients, layers, limits, stop.clone()),
-        serve(connections.nodes, nodes, MapRequestLayer::new(note_call_of_node), limits, stop.clone()),
+        serve(connections.clients, clients, layers, limits, CLIENT_FRAME_BYTES_MAX, stop.clone()),
+        serve(connections.nodes, nodes, note_call, limits, NODE_FRAME_BYTES_MAX, stop.clone()),
     ]
 }
 
@@ -64,6 +69,7 @@ fn serve<L>(
     routes: Routes,
     layer: L,
     limits: &Limits,
+    frame_bytes_max: u32,
     stop: CancellationToken,
 ) -> JoinHandle<()>
 where
@@ -73,13 +79,14 @@ where
     <L::Service as Service<http::Request<Body>>>::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
 {
     let keepalive = Duration::from_millis(limits.keepalive_ms);
-    let watch = move |io| Ok::<_, std::convert::Infallible>(PingWatch::server(io, keepalive));
+    let watch = move |io| Ok::<_, std::convert::Infallible>(ReadAheadLimit::new(PingWatch::server(io, keepalive)));
     let connections = ReceiverStream::new(connections).map(watch);
     let mut server = Server::builder()
+        .layer(MapRequestLayer::new(count_reads))
         .layer(layer)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES_MAX)
+        .max_frame_size(frame_bytes_max)
         .max_concurrent_streams(limits.streams_per_connection_max)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_keepalive_interval(Some(keepalive))

@@ -190,7 +190,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.pace_checked = (Instant::now(), arrived);
         let seconds = usize::try_from(elapsed.as_secs()).unwrap_or(usize::MAX / PACE_BYTES_PER_SECOND);
         let is_slow = arrived.saturating_sub(arrived_before) < PACE_BYTES_PER_SECOND * seconds;
-        self.share.held.bytes() > 0 && self.budget.is_short() && is_slow
+        self.share.held.bytes() > 0 && is_slow && self.budget.is_needed_from(&self.user)
     }
 
     /// Reads the next request. Returns `None` if the connection has ended between two requests. Cancel safe: if the

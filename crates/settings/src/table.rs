@@ -428,8 +428,8 @@ settings! {
         /// Maximum bytes of in-flight produce requests per stream. Beyond it, the broker applies backpressure.
         produce_stream_bytes_max: usize = 32 << 20, allowed 1..;
 
-        /// Maximum bytes of all in-flight produce requests. Large gRPC requests that are still arriving can use the
-        /// same amount again.
+        /// Maximum bytes of all in-flight produce requests. Large gRPC requests that are still arriving can use
+        /// twice that amount in addition.
         produce_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Maximum in-flight fetch requests per stream. Beyond it, the broker applies backpressure.

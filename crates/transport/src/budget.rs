@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use highwater_env::{ByteShare, Charge, FairBytes};
 use highwater_security::ShareOwner;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The number of bytes that one permit of a budget stands for.
@@ -34,8 +35,18 @@ pub struct Budget {
     by_user: Arc<[FairBytes<ShareOwner>; 2]>,
     /// The single permit of [`overdraft`](Self::overdraft).
     overdraft: Arc<Semaphore>,
-    /// The number of requests that wait in [`grow`](Self::grow).
-    waiting: Arc<AtomicUsize>,
+    waits: Arc<Waits>,
+}
+
+/// The requests that wait in [`Budget::grow`], and the one that did not have to.
+#[derive(Default)]
+struct Waits {
+    /// The number of requests that wait for their user's share.
+    for_own_share: AtomicUsize,
+    /// The number of requests that fit into their user's share, and wait for the memory of other users.
+    for_others: AtomicUsize,
+    /// The user who has taken the overdraft last.
+    overdrawn_by: Mutex<Option<ShareOwner>>,
 }
 
 /// The share of a budget that a request holds while it arrives, and until it gets its response. Dropping it gives it
@@ -109,9 +120,16 @@ fn user_share(
 }
 
 /// Counts a request as waiting until this is dropped.
-struct WaitingCount(Arc<AtomicUsize>);
+struct WaitingCount<'a>(&'a AtomicUsize);
 
-impl Drop for WaitingCount {
+impl<'a> WaitingCount<'a> {
+    fn new(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for WaitingCount<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -129,7 +147,7 @@ impl Budget {
             large_max,
             by_user: Arc::new([permits_max, large_max].map(|permits| FairBytes::new(permits as usize * PERMIT_BYTES))),
             overdraft: Arc::new(Semaphore::new(1)),
-            waiting: Arc::default(),
+            waits: Arc::default(),
         }
     }
 
@@ -170,8 +188,7 @@ impl Budget {
     /// need more may wait for each other forever, so the caller must wait for [`overdraft`](Self::overdraft) as
     /// well.
     pub async fn grow(&self, user: Option<&ShareOwner>, had: usize, bytes: usize) -> Option<RequestShare> {
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _waiting = WaitingCount(Arc::clone(&self.waiting));
+        let for_own_share = WaitingCount::new(&self.waits.for_own_share);
         let (all, large) = self.permits_to_grow(had, bytes);
         let mut growth = RequestShare { bytes, ..RequestShare::default() };
         let [of_all, of_large] = &*self.by_user;
@@ -185,6 +202,8 @@ impl Budget {
             share.wait_for_room(bytes).await;
             growth.of_user.push(share.charge(bytes));
         }
+        drop(for_own_share);
+        let _for_others = WaitingCount::new(&self.waits.for_others);
         growth.while_incomplete = Some(Arc::clone(&self.large).acquire_many_owned(large).await.ok()?);
         growth.permit = Some(Arc::clone(&self.permits).acquire_many_owned(all).await.ok()?);
         Some(growth)
@@ -196,13 +215,25 @@ impl Budget {
             biased;
             growth = self.grow(user, had, bytes) => growth.expect("the semaphores are never closed"),
             // A request that has no share blocks no other, so it does not need the overdraft.
-            overdraft = self.overdraft(), if had > 0 => RequestShare { overdraft, ..RequestShare::default() },
+            overdraft = self.overdraft(), if had > 0 => {
+                *self.waits.overdrawn_by.lock() = user.cloned();
+                RequestShare { overdraft, ..RequestShare::default() }
+            }
         }
     }
 
     /// Returns whether a request waits in [`grow`](Self::grow).
     pub fn is_short(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) > 0
+        self.waits.for_own_share.load(Ordering::Relaxed) + self.waits.for_others.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns whether a request waits for memory that `user` holds. A request that only waits for its own user's share
+    /// has no claim on what each user can always hold.
+    pub fn is_needed_from(&self, user: &ShareOwner) -> bool {
+        let has_overdraft =
+            || self.overdraft.available_permits() == 0 && self.waits.overdrawn_by.lock().as_ref() == Some(user);
+        let holds_much = || self.by_user.iter().any(|pool| pool.share(user.clone()).exceeds_guarantee());
+        self.waits.for_others.load(Ordering::Relaxed) > 0 || (self.is_short() && (holds_much() || has_overdraft()))
     }
 
     /// Returns how many more permits a request needs to grow from `had` to `bytes`, of all and of those for large
@@ -226,5 +257,35 @@ impl Budget {
     pub async fn acquire(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         // The semaphore is never closed, so this never returns `None`.
         Arc::clone(&self.permits).acquire_many_owned(self.permits_for(bytes)).await.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+    use highwater_security::Principal;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[tokio::test]
+    async fn a_user_who_waits_for_its_own_share_needs_nothing_from_a_modest_one() {
+        let budget = Budget::new(64 * MIB);
+        let [alice, bob] = ["alice", "bob"].map(|name| ShareOwner::User(Principal::user(name)));
+        let _held = [(&alice, 30), (&bob, 1)].map(|(user, mib)| budget.try_grow(Some(user), 0, mib * MIB).unwrap());
+        assert!(!budget.is_needed_from(&alice));
+        let mut wait = Box::pin(budget.grow(Some(&alice), 0, 30 * MIB));
+        assert!(poll!(&mut wait).is_pending());
+        assert!(budget.is_needed_from(&alice) && !budget.is_needed_from(&bob));
+
+        let overdraft = budget.wait_for_grant(Some(&bob), MIB, 60 * MIB).await;
+        assert!(budget.is_needed_from(&bob));
+        drop(overdraft);
+        assert!(!budget.is_needed_from(&bob));
+
+        let mut wait_for_others = Box::pin(budget.grow(None, 0, 40 * MIB));
+        assert!(poll!(&mut wait_for_others).is_pending());
+        assert!(budget.is_needed_from(&bob));
     }
 }

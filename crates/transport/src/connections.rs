@@ -6,13 +6,14 @@
 //!   protocol itself, as by HTTP/2 keep-alive.
 //! - On a listener that needs authentication, a connection is closed if nobody authenticates on it before the same
 //!   timeout.
-//! - Slow clients can occupy only a bounded amount of memory ([`memory`], [`watchdog`]).
+//! - Slow clients can occupy only a bounded amount of memory ([`memory`], [`unread`], [`watchdog`]).
 //! - Clients can't keep other nodes of the cluster from connecting (T57). Nodes have a listener of their own, and a
 //!   part of [`connections_max`](highwater_settings::Limits::connections_max) is reserved for it.
 //! - On all listeners, connections that have not authenticated are limited, and are evicted for newer ones
 //!   ([`SlotPool`]).
 
 mod memory;
+mod unread;
 mod watchdog;
 
 use parking_lot::Mutex;
@@ -39,6 +40,7 @@ use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
 pub use self::memory::{ClientBudgets, ConnectionMemory, ResponseShare, SMALL_RESPONSE_BYTES};
+pub use self::unread::{StreamReader, UnreadData};
 use self::watchdog::Watchdog;
 use crate::metrics::{ConnectionMetrics, TooSlow};
 use crate::slots::{ConnectionSlot, Eviction, SlotPool};

@@ -19,7 +19,7 @@ mod slots;
 pub use budget::{Budget, RequestShare};
 pub use connections::{
     ClientBudgets, ConnectionInfo, ConnectionLimiter, ConnectionMemory, GuardedIo, RateCheck, ResponseShare,
-    SMALL_RESPONSE_BYTES,
+    SMALL_RESPONSE_BYTES, StreamReader, UnreadData,
 };
 pub use http::{HttpError, http_get, http_request};
 pub use listening::{ConnectionRouter, GrpcConnections};

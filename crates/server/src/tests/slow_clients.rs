@@ -158,11 +158,11 @@ async fn a_large_request_that_does_not_arrive_is_closed_for_one_that_waits_for_i
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     let mut slow = RawClient::connect(&test).await;
     slow.accept_settings().await;
-    // The first stream uses up the connection's allowance, so the other one needs the budget.
-    for (stream, method) in [(1, "Produce"), (3, "ListOffsets")] {
+    // The first stream fits into the connection's allowance, and the other one needs the budget.
+    for (stream, method, frames) in [(1, "Produce", 1), (3, "ListOffsets", 24)] {
         slow.begin_call(stream, method, 60 * MIB).await;
-        for _ in 0..3 {
-            slow.send(DATA, stream, &vec![0; MIB]).await;
+        for _ in 0..frames {
+            slow.send(DATA, stream, &vec![0; MIB / 8]).await;
         }
     }
     eventually(|| test.parts.connections.budgets.requests.used() >= MIB).await;

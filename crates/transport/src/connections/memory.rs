@@ -11,21 +11,26 @@
 //! 2. A consumer asks for 50 MiB. It gets [`SMALL_RESPONSE_BYTES`] immediately, and so again with each request.
 //! 3. The [watchdog](super::watchdog) closes the connections that do not read. The consumer gets 50 MiB again.
 
-use std::sync::Arc;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use highwater_env::LogLimiter;
+use highwater_env::{FairBytes, LogLimiter};
+use highwater_security::ShareOwner;
 use highwater_settings::Limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::unread::UnreadData;
 use crate::budget::Budget;
 
 /// The most bytes of records in a response for which the budget has no room. The first batch may be larger.
 pub const SMALL_RESPONSE_BYTES: usize = 256 << 10;
 /// The longest wait for the connection's previous small response to be sent, before the budget is tried again.
 const SMALL_RESPONSE_WAIT: Duration = Duration::from_secs(1);
+/// The smallest budget for unread data. A user's share of it holds the whole HTTP/2 window of one connection.
+const UNREAD_BUDGET_MIN: usize = 32 << 20;
 
 /// The budgets that the connections of all clients share.
 pub struct ClientBudgets {
@@ -35,8 +40,10 @@ pub struct ClientBudgets {
     pub(super) response_shortages: AtomicU64,
     /// Limits the bytes of gRPC requests that are being received.
     pub requests: Budget,
+    /// Limits the bytes that HTTP/2 has received, and that no stream has read yet.
+    pub unread: FairBytes<ShareOwner>,
     /// Limits the log lines about connections that are closed for being slow.
-    pub(super) closings: LogLimiter,
+    closings: LogLimiter,
 }
 
 impl ClientBudgets {
@@ -46,8 +53,16 @@ impl ClientBudgets {
             unsent_bytes_max: limits.unsent_bytes_max,
             response_shortages: AtomicU64::new(0),
             requests: Budget::new(limits.produce_bytes_max),
+            unread: FairBytes::new(limits.produce_bytes_max.max(UNREAD_BUDGET_MIN)),
             closings: LogLimiter::default(),
         })
+    }
+
+    /// Logs that a connection from `peer` is closed for the memory that it holds, at a limited rate.
+    pub fn log_closing(&self, peer: Option<IpAddr>, why: &dyn std::fmt::Display) {
+        if let Some(held_back) = self.closings.admit() {
+            tracing::warn!(?peer, held_back, "closed a connection: {why}");
+        }
     }
 
     /// Returns the bytes that count against `limits.unsent_bytes_max` now.
@@ -71,6 +86,9 @@ pub struct ConnectionMemory {
     /// The single permit for a response beyond the budget.
     small_response: Arc<Semaphore>,
     pub requests: RequestCounts,
+    pub unread: UnreadData,
+    /// The sender of the connection's first authenticated gRPC call.
+    pub first_caller: OnceLock<ShareOwner>,
 }
 
 /// Counts the gRPC requests that one connection is receiving.
@@ -100,7 +118,14 @@ impl ConnectionMemory {
             freed_bytes: AtomicU64::new(0),
             small_response: Arc::new(Semaphore::new(1)),
             requests: RequestCounts::default(),
+            unread: UnreadData::default(),
+            first_caller: OnceLock::new(),
         })
+    }
+
+    /// Returns the user who is charged for the connection as a whole. That is its address until it has a caller.
+    pub fn owner(&self, address: Option<IpAddr>) -> ShareOwner {
+        self.first_caller.get().cloned().unwrap_or(ShareOwner::Address(address))
     }
 
     /// Creates the counters for a connection of another node, whose responses are not limited.

@@ -60,7 +60,7 @@ struct Sample {
     /// True if a request of this connection has a share of the budget, and does not wait for more of it.
     holds_request: bool,
     request_waits: u64,
-    /// True if requests of any connection wait for the budget.
+    /// True if requests of any connection wait for memory that the user of this one holds.
     requests_wait: bool,
 }
 
@@ -127,11 +127,9 @@ impl Watchdog {
         }
         while self.sample_timer.as_mut().poll(cx).is_ready() {
             self.sample_timer.as_mut().reset(Instant::now() + SAMPLE_INTERVAL);
-            let sample = self.sample();
+            let sample = self.sample(peer);
             if let Some(timeout_reason) = sample.timeout_reason_since(&self.last_sample) {
-                if let Some(held_back) = self.memory.budgets.closings.admit() {
-                    tracing::warn!(?peer, held_back, "closed a connection: {timeout_reason}");
-                }
+                self.memory.budgets.log_closing(peer, &timeout_reason);
                 return Some(timeout_reason);
             }
             self.last_sample = sample;
@@ -139,7 +137,7 @@ impl Watchdog {
         None
     }
 
-    fn sample(&self) -> Sample {
+    fn sample(&self, peer: Option<IpAddr>) -> Sample {
         let memory = &self.memory;
         let requests = &memory.requests;
         Sample {
@@ -150,7 +148,7 @@ impl Watchdog {
             response_shortages: memory.budgets.response_shortages.load(Relaxed),
             holds_request: requests.streams_in_budget.load(Relaxed) > requests.streams_waiting.load(Relaxed),
             request_waits: requests.waits.load(Relaxed),
-            requests_wait: memory.budgets.requests.is_short(),
+            requests_wait: memory.budgets.requests.is_needed_from(&memory.owner(peer)),
         }
     }
 }
