@@ -210,10 +210,11 @@ impl Admin {
             let what = format!("fetch the offsets of group {group:?}");
             unknown_topic(&self.client, &what, topic)
         };
-        let asked = TopicPartition::new(self.client.topic(topic).await.ok_or_else(absent)?.id, partition);
+        let known = self.client.topic(topic).await.ok_or_else(absent)?;
+        let asked = TopicPartition::new(known.id, partition);
         let who = CommitIdentity { group: group.to_owned(), epoch: -1, ..CommitIdentity::default() };
         let mut found = offsets::fetch(&self.coordinator_of(group), who, &[asked], true, self.deadline()).await?;
-        Ok(found.committed.remove(&asked).and_then(|offset| offsets::from_wire(&self.client, asked, offset)))
+        Ok(found.committed.remove(&asked).map(|offset| offsets::in_topic(known.name.clone(), partition, offset)))
     }
 
     /// Sets committed offsets of a group. Fails while the group has members.

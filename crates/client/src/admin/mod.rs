@@ -416,7 +416,7 @@ fn admin_client(channel: BrokerChannel) -> AdminClient<BrokerChannel> {
     AdminClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX)
 }
 
-fn unknown_topic(client: &ClientInner, what: &str, name: &str) -> AdminError {
+pub(crate) fn unknown_topic(client: &ClientInner, what: &str, name: &str) -> AdminError {
     AdminError::new(what, ErrorCode::UnknownTopic, client.unknown_topic_message(name))
 }
 

@@ -78,6 +78,14 @@ async fn positions_are_committed_with_their_leader_epochs_and_checked_when_readi
 }
 
 #[tokio::test]
+async fn the_offsets_of_a_topic_that_the_client_does_not_see_are_not_reported_as_absent() {
+    let fake = cluster(1, 1).await;
+    let hidden = [(TopicName::new("hidden").unwrap(), PartitionId::new(0))];
+    let error = soon(member(&fake, config()).await.committed(&hidden)).await.unwrap_err();
+    assert_eq!(error.code, ErrorCode::UnknownTopic);
+}
+
+#[tokio::test]
 async fn a_log_that_was_truncated_below_the_committed_offset_is_reported_and_not_reset() {
     let fake = cluster(1, 1).await;
     let mut one = member(&fake, config()).await;

@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::Stream;
-use highwater_types::{MemberEpoch, PartitionId, TopicName, TopicPartition};
+use highwater_types::{MemberEpoch, PartitionId, TopicName};
 use tokio::task::JoinHandle;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
@@ -254,6 +254,7 @@ impl GroupConsumer {
     }
 
     /// Fetches the group's committed offsets for these partitions. Partitions without a committed offset are left out.
+    /// Fails with `UnknownTopic` if a topic does not exist, or the user may not see it.
     ///
     /// # Cancel safety
     ///
@@ -263,17 +264,8 @@ impl GroupConsumer {
         partitions: &[(TopicName, PartitionId)],
     ) -> impl Future<Output = Result<Vec<CommittedOffset>, crate::AdminError>> + Send + 'static {
         let group = Arc::clone(&self.group);
-        let image = group.client.image();
-        let id = |(topic, partition): &(TopicName, PartitionId)| {
-            image.topic(topic.as_str()).map(|topic| TopicPartition::new(topic.id, *partition))
-        };
-        let ids: Vec<_> = partitions.iter().filter_map(id).collect();
-        async move {
-            if ids.is_empty() {
-                return Ok(Vec::new());
-            }
-            group.fetch_offsets(&ids, group.request_deadline()).await
-        }
+        let partitions = partitions.to_vec();
+        async move { group.fetch_offsets(partitions).await }
     }
 
     /// Returns the partitions of this member, as of the last poll.

@@ -245,13 +245,18 @@ pub(crate) fn from_wire(
     offset: v1::CommittedOffset,
 ) -> Option<CommittedOffset> {
     let topic = client.image().topics().find(|topic| topic.id == id.topic)?.name.clone();
-    Some(CommittedOffset {
+    Some(in_topic(topic, id.partition, offset))
+}
+
+/// Converts a committed offset in a topic that the application has named. That topic may be hidden or deleted by now.
+pub(crate) fn in_topic(topic: TopicName, partition: PartitionId, offset: v1::CommittedOffset) -> CommittedOffset {
+    CommittedOffset {
         topic,
-        partition: id.partition,
+        partition,
         position: position(&offset),
         metadata: offset.metadata,
         committed_at: TimestampMs::new(offset.committed_at_ms),
-    })
+    }
 }
 
 pub(crate) fn position(offset: &v1::CommittedOffset) -> Position {

@@ -1,14 +1,16 @@
 //! The state that a group member's handles and its background task share.
 
 use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use highwater_types::{ErrorCode, Outcome};
+use highwater_types::{ErrorCode, Outcome, PartitionId, TopicName, TopicPartition};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
+use crate::admin::unknown_topic;
 use crate::client::ClientInner;
 use crate::consumer::group::GroupConfig;
 use crate::consumer::group::commits::CommitQueue;
@@ -155,19 +157,30 @@ impl GroupShared {
         }
     }
 
-    /// Fetches the group's committed offsets for these partitions.
+    /// Fetches the group's committed offsets for these partitions. Fails if a topic is not known, because the caller
+    /// would take a missing offset for one that was never committed.
     pub async fn fetch_offsets(
         &self,
-        partitions: &[highwater_types::TopicPartition],
-        deadline: Instant,
+        partitions: Vec<(TopicName, PartitionId)>,
     ) -> Result<Vec<CommittedOffset>, AdminError> {
+        let mut asked = BTreeMap::new();
+        for (name, partition) in partitions {
+            let Some(topic) = self.client.topic(name.as_str()).await else {
+                let what = format!("fetch the offsets of group {:?}", self.config.group_id);
+                return Err(unknown_topic(&self.client, &what, name.as_str()));
+            };
+            asked.insert(TopicPartition::new(topic.id, partition), name);
+        }
+        if asked.is_empty() {
+            return Ok(Vec::new());
+        }
         let who = CommitIdentity { group: self.config.group_id.clone(), ..CommitIdentity::default() };
-        let found = offsets::fetch(&self.coordinator, who, partitions, true, deadline).await?;
-        Ok(found
-            .committed
-            .into_iter()
-            .filter_map(|(id, offset)| offsets::from_wire(&self.client, id, offset))
-            .collect())
+        let ids = Vec::from_iter(asked.keys().copied());
+        let mut found = offsets::fetch(&self.coordinator, who, &ids, true, self.request_deadline()).await?.committed;
+        let committed = |(id, name): (TopicPartition, _)| {
+            found.remove(&id).map(|offset| offsets::in_topic(name, id.partition, offset))
+        };
+        Ok(asked.into_iter().filter_map(committed).collect())
     }
 
     pub fn request_deadline(&self) -> Instant {
