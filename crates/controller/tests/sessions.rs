@@ -185,6 +185,26 @@ async fn a_silent_broker_is_fenced_after_the_session_timeout_and_unfenced_after_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_broker_is_fenced_although_a_command_is_always_waiting() {
+    let short: fn(&mut ControllerConfig) = |config| config.settings.session_timeout_ms = 1_000;
+    let quorum = Quorum::start_with(1, short, |_| Env::real()).await;
+    quorum.active().await;
+    let mut broker = FakeBroker::register(quorum.ports[&1], 1, 1).await.unwrap();
+    broker.until_unfenced().await;
+    let quorum = &quorum;
+    let flood = futures::future::join_all((0..64).map(|client| async move {
+        for number in 0.. {
+            // Once the broker is fenced, the command is rejected.
+            let _ = quorum.execute(1, &create_topic(&format!("t-{client}-{number}"), 1)).await;
+        }
+    }));
+    tokio::select! {
+        () = fenced(quorum, 1, true) => {}
+        _ = flood => unreachable!("the commands never end"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_process_of_a_broker_registers_only_after_the_old_one_is_fenced() {
     let (_quorum, port) = one_controller().await;
     let mut old = FakeBroker::register(port, 1, 1).await.unwrap();

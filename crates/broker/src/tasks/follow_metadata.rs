@@ -58,9 +58,11 @@ pub(crate) async fn run(
                     return fatal.raise(failure);
                 }
                 has_begun = true;
-                // A stream of images must not keep a fault of another topic from being reported.
+                // A stream of images must not keep a fault of another topic, or its end, from being reported.
                 if partitions.unusable_changed().notified().now_or_never().is_some() {
                     faults = recheck(&partitions).await;
+                } else if !faults.is_empty() && faults_due.tick().now_or_never().is_some() {
+                    faults = partitions.faults();
                 } else {
                     partitions.update_faults(&mut faults, &topics);
                 }

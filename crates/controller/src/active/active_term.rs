@@ -11,7 +11,7 @@ use highwater_metadata::{
 use highwater_proto::v1;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, MetadataVersion, TimestampMs};
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use super::balancing::{self, Balancing};
 use super::election_timer::ElectionTimer;
@@ -108,8 +108,8 @@ impl ActiveTerm {
         controller.role.send_replace(role);
         let mut metrics = controller.raft.metrics();
         let mut stopping = controller.stopping.clone();
-        let mut heartbeat = tokio::time::interval(controller.config.session_timeout() / 8);
-        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // With this timer the loop runs often, so that a long gap shows a pause of the process.
+        let mut next_check = Instant::now();
         let preferred = Duration::from_millis(controller.config.settings.preferred_leader_interval_ms);
         let mut preferred_deadline = (!preferred.is_zero()).then(|| Instant::now() + preferred);
         let balances = controller.config.settings.auto_balance;
@@ -121,57 +121,56 @@ impl ActiveTerm {
             if controller.leading_term(&metrics.borrow_and_update()) != Some(self.term) {
                 return Err(Deposed);
             }
-            let mut proposals = Vec::new();
+            let deadlines = [self.sessions.next_deadline(), preferred_deadline, balance_deadline, Some(next_check)];
+            let (mut first_event, mut proposals) = (None, Vec::new());
             tokio::select! {
                 biased;
                 _ = stopping.changed() => return Ok(()),
-                // Events come before deadlines: a heartbeat that waits here has arrived in time.
-                Some(event) = controller.events.recv() => {
-                    self.check_own_pause(controller);
-                    self.on_session_event(event);
-                    while let Ok(event) = controller.events.try_recv() {
-                        self.on_session_event(event);
-                    }
-                }
-                Some(proposal) = controller.commands.recv() => proposals.push(proposal),
                 (broker, epoch) = self.probes.next_rejected() => {
                     self.sessions.on_connection_refused(broker, epoch, Instant::now());
                 }
-                () = sleep_until(self.sessions.next_deadline()) => {
-                    self.check_own_pause(controller);
-                    // The successor has never heard these brokers, so it fences them if they are really gone.
-                    let are_silent = self.sessions.have_several_fallen_silent(
-                        &self.image, self.links.unanswered_pings(), Instant::now()
-                    );
-                    if are_silent && controller.hand_over_for_brokers().await {
-                        return Err(Deposed);
-                    }
-                    self.fence_expired_brokers();
-                }
-                () = sleep_until(preferred_deadline) => {
-                    let has_more = self.restore_preferred_leaders();
-                    let pause = if has_more { preferred.min(PREFERRED_RETURNS_INTERVAL) } else { preferred };
-                    preferred_deadline = Some(Instant::now() + pause);
-                }
-                () = sleep_until(balance_deadline) => {
-                    balance_deadline = Some(Instant::now() + balancing::INTERVAL);
-                    let now = TimestampMs::new(controller.clocks.cluster_time_ms());
-                    let moves = self.balancing.next_command(&self.image, now);
-                    controller.balancer_pause.send_replace(self.balancing.obstacle());
-                    self.own_commands.extend(moves.map(Proposal::internal));
-                }
-                // With this timer the loop runs often, so that a long gap shows a pause of the process.
-                _ = heartbeat.tick() => {
-                    self.check_own_pause(controller);
-                    self.time_out_elections();
-                    self.leave_isolated_broker(controller);
-                    let are_lost = self.sessions.are_several_unreachable(&self.image, self.links.unanswered_pings());
-                    let is_lasting = controller.self_check.note_unreachable(are_lost, Instant::now());
-                    if is_lasting && controller.hand_over_for_brokers().await {
-                        return Err(Deposed);
-                    }
-                }
+                Some(proposal) = controller.commands.recv() => proposals.push(proposal),
+                Some(event) = controller.events.recv() => first_event = Some(event),
+                () = sleep_until(deadlines.into_iter().flatten().min()) => {}
                 changed = metrics.changed() => changed.map_err(|_| Deposed)?,
+            }
+            // Each round does everything that is due, because under load a command or an event is always waiting.
+            // Events come before deadlines: a heartbeat that waits here has arrived in time.
+            self.check_own_pause(controller);
+            while let Some(event) = first_event.take().or_else(|| controller.events.try_recv().ok()) {
+                self.on_session_event(event);
+            }
+            let now = Instant::now();
+            let is_due = |deadline: Option<Instant>| deadline.is_some_and(|deadline| deadline <= now);
+            if is_due(self.sessions.next_deadline()) {
+                // The successor has never heard these brokers, so it fences them if they are really gone.
+                let are_silent =
+                    self.sessions.have_several_fallen_silent(&self.image, self.links.unanswered_pings(), now);
+                if are_silent && controller.hand_over_for_brokers().await {
+                    return Err(Deposed);
+                }
+                self.fence_expired_brokers();
+            }
+            if is_due(preferred_deadline) {
+                let has_more = self.restore_preferred_leaders();
+                preferred_deadline =
+                    Some(now + if has_more { preferred.min(PREFERRED_RETURNS_INTERVAL) } else { preferred });
+            }
+            if is_due(balance_deadline) {
+                balance_deadline = Some(now + balancing::INTERVAL);
+                let time = TimestampMs::new(controller.clocks.cluster_time_ms());
+                let moves = self.balancing.next_command(&self.image, time);
+                controller.balancer_pause.send_replace(self.balancing.obstacle());
+                self.own_commands.extend(moves.map(Proposal::internal));
+            }
+            if next_check <= now {
+                next_check = now + controller.config.session_timeout() / 8;
+                self.time_out_elections();
+                self.leave_isolated_broker(controller);
+                let are_lost = self.sessions.are_several_unreachable(&self.image, self.links.unanswered_pings());
+                if controller.self_check.note_unreachable(are_lost, now) && controller.hand_over_for_brokers().await {
+                    return Err(Deposed);
+                }
             }
             self.decide_and_commit(controller, proposals).await?;
         }
