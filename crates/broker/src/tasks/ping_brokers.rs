@@ -19,8 +19,9 @@ use crate::controller_link::{ClusterLink, PeerSpeed};
 use crate::insight::Observer;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause after a ping with a response, and after one without.
-const PAUSE: Duration = Duration::from_secs(2);
+/// The pause after a ping with a response, and after one without. Links that break together are reported up to `PAUSE`
+/// apart, so it must stay well below the controller's `BROKEN_AFTER`.
+const PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Fills an Ethernet frame. A link with a wrong MTU passes small packets, but no records (RFC 2923).
 const PADDING: &[u8] = &[0; 1500];

@@ -197,7 +197,7 @@ impl ClusterLeaders {
         };
         let mut client = TransactionMarkersClient::new(self.peers.channel(&broker.internal_endpoint));
         let request = WriteMarkersRequest { markers: vec![to_wire(markers, to, &image)] };
-        let call = super::until_fenced(&self.partitions, leader, client.write_markers(request));
+        let call = super::until_replaced(&self.partitions, leader, to, client.write_markers(request));
         let asked = tokio::time::timeout(WRITE_TIMEOUT, call).await;
         let response = match asked {
             Ok(Ok(response)) => response.into_inner(),

@@ -13,23 +13,30 @@ pub(crate) mod complete;
 pub mod driver;
 pub mod verify;
 
+use highwater_metadata::ClusterImage;
 use highwater_replica::Partitions;
-use highwater_types::BrokerId;
+use highwater_types::{BrokerId, TopicPartition};
 use tonic::Status;
 
-/// Runs a call to `broker` until that broker is fenced. A silent broker would hold the call until its timeout, although
-/// its successor is known.
-async fn until_fenced<T>(
+/// Runs a call to `broker` until that broker is fenced, or has lost the leadership of a partition in `led`. A silent
+/// broker would hold the call until its timeout, although its successor is known. A broker that is only cut off from
+/// other brokers loses its leaderships without being fenced.
+async fn until_replaced<T>(
     partitions: &Partitions,
     broker: BrokerId,
+    led: &[TopicPartition],
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
+    let is_replaced = |image: &ClusterImage| {
+        !image.is_unfenced(broker)
+            || led.iter().any(|tp| image.partition(*tp).is_none_or(|state| state.leader != Some(broker)))
+    };
     let mut images = partitions.images();
     tokio::select! {
         biased;
         response = call => response,
-        true = async { images.wait_for(|image| !image.is_unfenced(broker)).await.is_ok() } => {
-            Err(Status::unavailable(format!("broker {broker} was fenced before it responded")))
+        true = async { images.wait_for(|image| is_replaced(image)).await.is_ok() } => {
+            Err(Status::unavailable(format!("broker {broker} was fenced or replaced as leader before it responded")))
         }
     }
 }

@@ -13,7 +13,7 @@ use highwater_proto::{request_error, topic_id_bytes, v1};
 use highwater_replica::Partitions;
 use highwater_replica::partition::{Verification, Verifier};
 use highwater_transport::Peers;
-use highwater_types::{ErrorCode, RequestError};
+use highwater_types::{ErrorCode, RequestError, TopicPartition};
 use tokio::time::Instant;
 
 const RETRY_FIRST: Duration = Duration::from_millis(5);
@@ -42,7 +42,8 @@ impl ClusterVerifier {
         let not_available = |what: &str| RequestError::new(ErrorCode::CoordinatorNotAvailable, what);
         let topic = image.topic_by_name(self.topic).ok_or_else(|| not_available("there is no coordinator yet"))?;
         let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-        let coordinates = topic.partition(partition_for_id(question.transactional_id.as_str(), count));
+        let partition = partition_for_id(question.transactional_id.as_str(), count);
+        let coordinates = topic.partition(partition);
         let leader = coordinates.and_then(|state| state.leader).and_then(|leader| image.broker(leader));
         let leader = leader.ok_or_else(|| not_available("the coordinator's partition has no leader now"))?;
         let mut client = CoordinatorClient::new(self.peers.channel(&leader.internal_endpoint));
@@ -57,7 +58,9 @@ impl ClusterVerifier {
             verify_only: !question.joins,
             group_id: String::new(),
         };
-        match super::until_fenced(&self.partitions, leader.id, client.add_partitions_to_transaction(request)).await {
+        let led = [TopicPartition::new(topic.id, partition)];
+        let call = client.add_partitions_to_transaction(request);
+        match super::until_replaced(&self.partitions, leader.id, &led, call).await {
             Ok(_) => Ok(()),
             Err(status) => Err(request_error(&status)),
         }

@@ -18,8 +18,9 @@ use tokio::time::Instant;
 const PAUSE_FIRST: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// A link is broken once its pings have failed for this long. By then, all links that broke with it are reported too.
-const BROKEN_AFTER: Duration = Duration::from_secs(3);
+/// A link is broken once its pings have failed for this long. By then, all links that broke with it are reported too,
+/// because brokers pause for 1 s between pings. Clients wait for that pause, the ping's timeout of 3 s, and this time.
+const BROKEN_AFTER: Duration = Duration::from_secs(2);
 /// A link has recovered once no ping has failed for this long. So a flapping link stays broken.
 const RECOVERED_AFTER: Duration = Duration::from_secs(8);
 
@@ -242,6 +243,21 @@ mod tests {
             links.set_unanswered_pings(b(from), &silent.into_iter().collect());
             assert_eq!(links.is_preferred_leader_cut_off(&image, tp), is_cut_off);
         }
+    }
+
+    #[test]
+    fn a_link_is_broken_after_two_seconds_of_failures_and_not_after_one_lost_ping() {
+        let (start, (image, _)) = (Instant::now(), image(2));
+        let blamed_at = |failing_ms: u64| {
+            let mut links = LeaderLinks::default();
+            (0..10_000).step_by(250).find(|ms| {
+                let silent = if *ms < failing_ms { BTreeSet::from([b(2)]) } else { BTreeSet::new() };
+                links.set_unanswered_pings(b(1), &silent);
+                links.update_isolated(&image, start + Duration::from_millis(*ms)).is_some()
+            })
+        };
+        assert_eq!(blamed_at(1_500), None);
+        assert_eq!(blamed_at(u64::MAX), Some(2_000));
     }
 
     #[test]
