@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use highwater_env::Entropy;
 use highwater_kafka_client::{Broker, Cluster, Connection, CoordinatorType, Error, ErrorKind, Metadata, text};
 use highwater_types::HostPort;
@@ -13,9 +16,12 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{ApiKey, FindCoordinatorRequest, MetadataRequest};
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Flavor;
+
+/// While librdkafka has no connection, it begins to connect to one more broker at this interval (`rd_kafka_1s_tmr_cb`).
+const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A [`Cluster`] that chooses brokers as a stock client does. Clones share their connections.
 #[derive(Clone)]
@@ -66,10 +72,26 @@ impl StockCluster {
     pub async fn any(&self) -> Result<Connection, Error> {
         let connection = match self.preferred_connection() {
             Some(connection) => connection,
-            None => self.cluster.any().await?,
+            None => self.connect_to_any().await?,
         };
         self.note_request(&connection);
         Ok(connection)
+    }
+
+    /// Java waits for one broker at a time. librdkafka uses the first that responds, so a silent one does not cost it a
+    /// timeout.
+    async fn connect_to_any(&self) -> Result<Connection, Error> {
+        if self.flavor == Flavor::Java {
+            return self.cluster.any().await;
+        }
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            // Each attempt prefers an address that no earlier one has tried.
+            attempts.push(self.cluster.any());
+            if let Ok(Some(outcome)) = timeout(CONNECT_INTERVAL, attempts.next()).await {
+                return outcome;
+            }
+        }
     }
 
     /// librdkafka prefers the connection that has been idle for the fewest whole seconds. Java prefers the one with the
@@ -128,4 +150,45 @@ fn check(connection: &Connection, api: ApiKey, error_code: i16) -> Result<(), Er
 
 fn error_on(connection: &Connection, kind: ErrorKind) -> Error {
     Error { kind, address: Some(connection.address().clone()), may_have_been_sent: true }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::io;
+
+    use async_trait::async_trait;
+    use highwater_env::{BoxedIo, Env, Listener, ListenerRole, Net};
+    use highwater_kafka_client::Config;
+
+    use super::*;
+
+    /// A network in which no host responds. It records the hosts that a client has tried.
+    #[derive(Default)]
+    struct SilentNet(Mutex<BTreeSet<String>>);
+
+    #[async_trait]
+    impl Net for SilentNet {
+        async fn bind(&self, _: ListenerRole<'_>, _: &str, _: u16) -> io::Result<Box<dyn Listener>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        async fn connect(&self, host: &str, _: u16) -> io::Result<BoxedIo> {
+            self.0.lock().insert(host.to_owned());
+            std::future::pending().await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_librdkafka_tries_other_brokers_while_the_first_is_silent() {
+        for (flavor, tried) in [(Flavor::Librdkafka, 3), (Flavor::Java, 1)] {
+            let net = Arc::new(SilentNet::default());
+            let env = Env { net: net.clone(), ..Env::real() };
+            let bootstrap = ["a", "b", "c"].map(|host| HostPort::new(host, 9092)).to_vec();
+            let cluster = Cluster::new(env.clone(), bootstrap, Config::new(flavor.to_string()));
+            let cluster = StockCluster::new(cluster, flavor, env.entropy);
+            assert!(timeout(Duration::from_millis(2_500), cluster.any()).await.is_err());
+            assert_eq!(net.0.lock().len(), tried, "{flavor}");
+        }
+    }
 }
