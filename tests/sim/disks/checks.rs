@@ -43,7 +43,12 @@ impl DiskWatch {
             };
             let image = Arc::clone(&self.image);
             image.partition(partition).into_iter().for_each(|state| self.prolong_unnoticed(partition, state));
-            let deleted = LogImage::parse(files);
+            // A power loss that has taken the leader epoch of an unsynced batch has destroyed that batch.
+            let deleted = if self.partitions[&partition].ledger.has(broker, Harm::PowerLoss) {
+                LogImage::parse_with_journal(files, partition, None, &[])
+            } else {
+                LogImage::parse(files)
+            };
             let left = self.brokers[&broker].segments(partition);
             self.check_local_start(broker, partition, &left);
             if deleted.first_missing_in(&[left], Offset::MAX, false).is_none()
