@@ -215,7 +215,9 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         run_restore(&mut sim, progress, restore, &world, &watch, &mut injector);
     }
     let expectations = progress.expectations.get_or_init(|| {
-        Expectations { knows_all_deletions: true, ..Expectations::default() }.recovers(task.recovery(), work.signals())
+        let round_trip = Duration::from_millis(world.swarm.link.round_trip_ms);
+        Expectations { knows_all_deletions: true, round_trip, ..Expectations::default() }
+            .recovers(task.recovery(), work.signals())
     });
     let mut report = history.assert_keeps(expectations);
     report.suppressed.merge(&progress.suppressed.lock());

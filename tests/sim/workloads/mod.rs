@@ -23,7 +23,7 @@ use highwater_testkit::history::{Event, FIRST_MEMBER_READER, ProgressSignal, Rem
 pub use highwater_testkit::workloads::Fallible;
 use highwater_testkit::workloads::members::all_is_read;
 use highwater_testkit::workloads::probe::{Probe, ProbeTargets};
-use highwater_testkit::workloads::readers::{Reader, read_whole_as};
+use highwater_testkit::workloads::readers::{Reader, read_whole_as, wait_until_committed};
 use highwater_testkit::workloads::retention::Bound;
 use highwater_testkit::workloads::{create, retention, table};
 use tokio::sync::watch;
@@ -256,6 +256,10 @@ impl Workloads {
         }
         if self.has(Workload::Pipeline) {
             self.pipelines.stop_after_all_is_copied(&client, &self.history, PATIENCE).await?;
+        }
+        if self.has(Workload::Acks) {
+            // Records that only the leader has acknowledged can't be read yet.
+            wait_until_committed(&client, FAST, PATIENCE).await?;
         }
         self.read_everything(&client, &targets).await?;
         for follower in followers {

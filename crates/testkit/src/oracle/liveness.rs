@@ -1,26 +1,32 @@
 //! Liveness: after the last fault everything works again within a limit. A write to every partition is acknowledged
 //! and read, every group makes progress, a transaction commits, and all replicas are in sync.
 
+use std::time::Duration;
+
 use super::facts::Facts;
 use super::{Anomaly, Violation};
-use crate::history::Event;
+use crate::history::{Event, ProgressSignal, QueueEvent, Timed};
+
+/// A fetch of a queue waits for the save that is under way, and then for its own. Each takes one round trip to the
+/// coordinator, and one to the coordinator's followers.
+const ROUND_TRIPS_PER_FETCH: u32 = 4;
 
 pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     let Some(recovery) = &facts.expectations.recovery else { return };
     let healed_at = facts.healed_at();
-    let seen_since = |timed: &&crate::history::Timed| timed.at >= healed_at;
+    let seen_since = |timed: &&Timed| timed.at >= healed_at;
     let since: Vec<_> = facts.events.iter().filter(seen_since).collect();
     for expected in &recovery.signals {
         let found = since.iter().find(|timed| matches!(&timed.event, Event::Works { signal } if signal == expected));
+        let within = recovery.within + time_for_saves(facts, expected, &since);
         match found {
             None => {
                 let what = format!("{expected}: not seen after the last fault, at {healed_at:?}");
                 let end = since.last().map_or(healed_at, |timed| timed.at);
                 violations.push(Violation::new(Anomaly::NotRecovered, end, what));
             }
-            Some(timed) if timed.at - healed_at > recovery.within => {
+            Some(timed) if timed.at - healed_at > within => {
                 let took = timed.at - healed_at;
-                let within = recovery.within;
                 let what = format!("{expected}: seen {took:?} after the last fault, and should be within {within:?}");
                 violations.push(Violation::new(Anomaly::RecoveredLate, timed.at, what));
             }
@@ -29,14 +35,27 @@ pub fn check(facts: &Facts<'_>, violations: &mut Vec<Violation>) {
     }
 }
 
+/// Returns the time for which the distance between the nodes has delayed a queue in `events`. It is zero for other
+/// signals.
+///
+/// Example: a round trip takes 150 ms, and workers ask for one record at a time. Up to 600 ms between two deliveries
+/// are then added to the limit. So a backlog may take minutes, but a stall of 10 s still uses up 9.4 s of the limit.
+fn time_for_saves(facts: &Facts<'_>, signal: &ProgressSignal, events: &[&Timed]) -> Duration {
+    let ProgressSignal::Drained { group: queue } = signal else { return Duration::ZERO };
+    let is_delivery = |event: &Event| {
+        let Event::Queue { group, what } = event else { return false };
+        group == queue && matches!(**what, QueueEvent::Delivered { .. })
+    };
+    let times: Vec<_> = events.iter().filter(|timed| is_delivery(&timed.event)).map(|timed| timed.at).collect();
+    let fetch_max = facts.expectations.round_trip * ROUND_TRIPS_PER_FETCH;
+    times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]).min(fetch_max)).sum()
+}
+
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::super::Expectations;
     use super::super::history_builder::{HistoryBuilder, id, partition};
     use super::*;
-    use crate::history::ProgressSignal;
 
     #[test]
     fn a_part_that_does_not_recover_in_time_is_found() {

@@ -71,6 +71,8 @@ pub struct Expectations {
     pub knows_all_deletions: bool,
     /// The parts of the cluster that must work again after the last fault.
     pub recovery: Option<Recovery>,
+    /// The time of a round trip between two nodes, which limits the rate at which a queue delivers.
+    pub round_trip: Duration,
 }
 
 /// Everything in `signals` must be seen within `within` after the last fault.
@@ -90,6 +92,7 @@ impl Default for Expectations {
             starts: BTreeMap::new(),
             knows_all_deletions: false,
             recovery: None,
+            round_trip: Duration::ZERO,
         }
     }
 }

@@ -52,18 +52,27 @@ fn check_clients(events: &[Timed], fault: Range<Duration>, is_silent: bool, viol
 }
 
 /// Returns the times at which the activity has made progress, for each partition that it has ever used. Transactions
-/// and commits have no partition. The result has at least one entry.
+/// and commits have no partition. The writes of a transaction count only if it commits. The result has at least one
+/// entry.
 fn progress_times<'a>(events: &'a [Timed], activity: &Activity) -> BTreeMap<Option<&'a PartitionName>, Vec<Duration>> {
     let mut times: BTreeMap<_, Vec<Duration>> = BTreeMap::new();
     let mut read = BTreeSet::new();
     let mut commits = BTreeSet::new();
+    let mut appends: BTreeMap<_, Vec<Duration>> = BTreeMap::new();
     for Timed { at, event } in events {
         let (is_progress, partition) = match (activity, event) {
             (
                 Activity::Writes(writers),
                 Event::Acknowledged { id, partition, .. } | Event::AcknowledgedWithoutOffset { id, partition },
             ) => (writers.contains(&id.writer), Some(partition)),
+            (Activity::Transacts(writers), Event::Appended { transaction })
+                if writers.contains(&transaction.writer) =>
+            {
+                appends.entry(transaction).or_default().push(*at);
+                continue;
+            }
             (Activity::Transacts(writers), Event::Ended { transaction, reported: ReportedResult::Committed, .. }) => {
+                times.entry(None).or_default().extend(appends.remove(transaction).unwrap_or_default());
                 (writers.contains(&transaction.writer), None)
             }
             (Activity::Reads(readers), Event::Read { reader, partition, offset, .. }) => {
@@ -135,6 +144,19 @@ mod tests {
         assert!(!is_stalled_with(partition(), 1));
         assert!(is_stalled_with(partition(), 0));
         assert!(is_stalled_with(PartitionName::new("t", 1), 0));
+    }
+
+    #[test]
+    fn the_writes_of_a_transaction_count_only_if_it_commits() {
+        let is_stalled_with = |reported| {
+            let transaction = crate::history::TransactionId { writer: 1, number: 0 };
+            let ended = Event::Ended { transaction, reported, asked: Duration::ZERO, why: String::new() };
+            let history = watch(Activity::Transacts(1..2)).event(fault(false)).later(9);
+            let history = history.event(Event::Appended { transaction }).later(9).event(ended);
+            history.event(Event::LastingFaultEnds).anomalies().contains(&Anomaly::ClientStalled)
+        };
+        assert!(!is_stalled_with(ReportedResult::Committed));
+        assert!(is_stalled_with(ReportedResult::Aborted));
     }
 
     #[test]

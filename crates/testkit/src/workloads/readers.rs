@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use highwater_client::{
     AdminError, Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, IsolationLevel, Offset, OffsetAt,
-    PartitionId, StartAt, TimestampMs,
+    PartitionDescription, PartitionId, StartAt, TimestampMs,
 };
 use highwater_env::WallClock;
 use tokio::sync::watch;
@@ -78,6 +78,22 @@ impl Reader {
             history.record(Event::ReadsCommitted { reader: self.number });
         }
         client.consumer(ConsumerConfig::default().isolation(self.isolation))
+    }
+}
+
+/// Waits until the high watermark of each partition of `topic` is at its log end. Nobody may write to it meanwhile.
+pub async fn wait_until_committed(client: &Client, topic: &str, patience: Duration) -> super::Fallible<()> {
+    let until = Instant::now() + patience;
+    loop {
+        let found = client.admin().describe_partitions(topic).await;
+        let is_committed = |it: &PartitionDescription| it.error.is_none() && it.high_watermark == it.log_end_offset;
+        if found.as_ref().is_ok_and(|partitions| partitions.iter().all(is_committed)) {
+            return Ok(());
+        }
+        if Instant::now() >= until {
+            return Err(format!("the records of {topic} are not committed after {patience:?}: {found:?}").into());
+        }
+        sleep(PAUSE).await;
     }
 }
 

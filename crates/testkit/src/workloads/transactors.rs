@@ -22,7 +22,7 @@ const CANCEL_PERCENT: u64 = 30;
 pub struct Transactor(BackgroundTask);
 
 impl Transactor {
-    /// Starts the producer. It aborts every third transaction.
+    /// Starts the producer. It aborts every third transaction, unless that repeats a failed one.
     pub fn start(client: &Client, load: TransactionLoad) -> Self {
         let client = client.clone();
         Self(BackgroundTask::start(|stopping| run(client, load, stopping)))
@@ -59,6 +59,7 @@ pub struct TransactionLoad {
 async fn run(client: Client, load: TransactionLoad, stopping: watch::Receiver<bool>) {
     let mut producer: Option<TransactionalProducer> = None;
     let mut instance = 0;
+    let mut has_failed = false;
     for turn in 0_u64.. {
         if *stopping.borrow() {
             break;
@@ -76,11 +77,12 @@ async fn run(client: Client, load: TransactionLoad, stopping: watch::Receiver<bo
                 Err(error) => load.history.fail_client(&format!("{}: {error}", load.producer)),
             },
         };
-        let transaction = load.transact(open, instance, turn, turn % 3 != 2);
+        let transaction = load.transact(open, instance, turn, has_failed || turn % 3 != 2);
         let ended = match &load.cancellations {
             Some(rng) => maybe_cancel(rng, CANCEL_PERCENT, transaction).await,
             None => Some(transaction.await),
         };
+        has_failed = matches!(ended, Some(Err(_)));
         if let Some(Err((reported, error))) = ended {
             if error.is_fatal() || reported == ReportedResult::Unknown {
                 // The next producer with this transactional id ends the open transaction.

@@ -160,6 +160,18 @@ impl GroupConsumer {
         records
     }
 
+    /// Adds to the `records` of the last poll, until there are at least `count` or none arrive for `wait`. It takes no
+    /// part in a rebalance, so all records belong to one assignment.
+    pub async fn extend_poll(&mut self, records: &mut Vec<(i32, Record)>, count: usize, wait: Duration) {
+        while records.len() < count {
+            let more = self.consumer.poll(wait).await;
+            if more.is_empty() {
+                return;
+            }
+            records.extend(more);
+        }
+    }
+
     /// Returns false if the member could not join.
     async fn rebalance(&mut self) -> bool {
         let member = Arc::clone(&self.member);

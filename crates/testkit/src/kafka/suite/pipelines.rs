@@ -2,6 +2,7 @@
 //! one transaction (KIP-447). A worker that has stalled commits all the same, and the group has to fence it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_record::Record as Consumed;
@@ -18,6 +19,14 @@ use crate::kafka::group::{GroupConsumer, MemberConfig, Protocol};
 use crate::kafka::producer::{Producer, Record};
 use crate::workloads::Fallible;
 use crate::workloads::pipeline::copies_event;
+
+/// After the load, a worker collects this many records for a transaction, if it has such a backlog.
+///
+/// A transaction takes about ten round trips between brokers, and a fetch may return only three records. With one fetch
+/// for each transaction, a backlog of 180 records would take 36 s at 60 ms, on a healthy cluster.
+const BACKLOG_RECORDS: usize = 50;
+/// A worker has no backlog if no records arrive for this time.
+const BACKLOG_WAIT: Duration = Duration::from_millis(50);
 
 impl App {
     pub(super) async fn pipeline(&self, protocol: Protocol) -> Fallible<()> {
@@ -52,9 +61,12 @@ impl App {
             let mut member = self.member(self.number(), config);
             let end = Instant::now() + self.millis(10_000..40_000);
             while self.lives_on(group, end) && producer.error().is_none() {
-                let records = member.poll(POLL).await;
+                let mut records = member.poll(POLL).await;
                 if records.is_empty() {
                     continue;
+                }
+                if self.is_stopping() {
+                    member.extend_poll(&mut records, BACKLOG_RECORDS, BACKLOG_WAIT).await;
                 }
                 if !self.copy(group, &producer, &member, records).await {
                     member.rewind();

@@ -7,11 +7,11 @@ use highwater_types::{LeaderEpoch, Offset};
 
 use crate::history::Decision::{Accept, Reject, Release, ReleaseAfter, Renew};
 use crate::history::{
-    Decision, DeliveredRecord, DeliveryId, Event, PartitionName, QueueEvent, QueueRules, RecordId, ReportedResult,
-    RestoredPartition, TransactionId,
+    Decision, DeliveredRecord, DeliveryId, Event, PartitionName, ProgressSignal, QueueEvent, QueueRules, RecordId,
+    ReportedResult, RestoredPartition, TransactionId,
 };
-use crate::oracle::Anomaly;
 use crate::oracle::history_builder::{HistoryBuilder, id, partition, sum};
+use crate::oracle::{Anomaly, Expectations};
 
 const LOCK: u64 = 30;
 const BACKOFF: u64 = 10;
@@ -385,4 +385,21 @@ fn only_a_queue_that_reads_uncommitted_records_may_have_an_aborted_one_in_its_re
     assert_eq!(restore("dlq.q", false), []);
     assert_eq!(restore("dlq.q", true), [Anomaly::ReadOfAborted]);
     assert_eq!(restore("t", false), [Anomaly::ReadOfAborted]);
+}
+
+#[test]
+fn distance_extends_the_recovery_of_a_queue_only_while_it_delivers() {
+    let anomalies = |round_trip_ms, stall| {
+        let signal = ProgressSignal::Drained { group: "q".into() };
+        let rules = Expectations { round_trip: Duration::from_millis(round_trip_ms), ..Expectations::default() };
+        let rules = rules.recovers(Duration::from_secs(10), vec![signal.clone()]);
+        let mut made = queue(unordered(), &["a"; 10]).event(Event::Healed);
+        for offset in 0..10 {
+            made = made.later(if offset == 5 { stall } else { 0 }).given(1, offset, 1).confirmed(1, Accept);
+        }
+        made.event(Event::Works { signal }).anomalies_under(&rules)
+    };
+    assert_eq!(anomalies(1_000, 0), []);
+    assert_eq!(anomalies(1_000, 20), [Anomaly::RecoveredLate]);
+    assert_eq!(anomalies(0, 0), [Anomaly::RecoveredLate]);
 }

@@ -206,17 +206,27 @@ impl Queue {
     }
 
     /// Waits until the queue has a start offset in all partitions, and `holds` is true for all of them. The error says
-    /// what was found last.
+    /// what was found last. `patience` counts from the last time that the lag has reached a new low.
     async fn wait_until(
         &self,
         client: &Client,
         patience: Duration,
         holds: impl Fn(&QueuePartition) -> bool,
     ) -> Result<Vec<QueuePartition>, String> {
-        let deadline = Instant::now() + patience;
+        let mut deadline = Instant::now() + patience;
+        let mut lowest_lag = u64::MAX;
         loop {
             let count = client.admin().describe_topic(self.name()).await.ok().map(|topic| topic.partitions.len());
-            match client.admin().describe_queue(self.name()).await {
+            let described = client.admin().describe_queue(self.name()).await;
+            if let Ok(found) = &described
+                && Some(found.len()) == count
+                && let Some(lag) = found.iter().map(|partition| partition.status.lag()).sum::<Option<u64>>()
+                && lag < lowest_lag
+            {
+                lowest_lag = lag;
+                deadline = Instant::now() + patience;
+            }
+            match described {
                 Ok(found) if Some(found.len()) == count && found.iter().all(&holds) => return Ok(found),
                 found if Instant::now() >= deadline => return Err(format!("{found:?}")),
                 Ok(_) | Err(_) => sleep(PAUSE).await,
