@@ -199,7 +199,7 @@ async fn a_silent_broker_is_fenced_although_a_command_is_always_waiting() {
         }
     }));
     tokio::select! {
-        () = fenced(quorum, 1, true) => {}
+        _ = fenced(quorum, 1, true) => {}
         _ = flood => unreachable!("the commands never end"),
     }
 }

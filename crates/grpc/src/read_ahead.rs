@@ -227,7 +227,7 @@ mod tests {
         let mut buffer = vec![0; 2 * FRAME_BYTES];
         read_all(&mut connection).await;
         drop(stream);
-        connection.read(&mut buffer).await.unwrap();
+        assert!(connection.read(&mut buffer).await.unwrap() > 0);
 
         let _stream = StreamReader::new(Arc::clone(&connection.connection.memory));
         read_all(&mut connection).await;
