@@ -27,7 +27,7 @@ use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
 use highwater_mirror::{MirrorService, SourceDirectory};
 use highwater_replica::{LastRun, Tasks};
 use highwater_storage::Disk;
-use highwater_transport::{ConnectionRouter, GrpcConnections};
+use highwater_transport::{ConnectionLimiter, ConnectionRouter, GrpcConnections};
 use highwater_types::{BrokerEpoch, HostPort};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -55,6 +55,7 @@ pub(crate) struct Broker;
 pub(crate) struct BrokerHandle {
     api: BrokerApi,
     scrape: BrokerScrape,
+    connections: Arc<ConnectionLimiter>,
     port: u16,
     pub internal_port: u16,
     tasks: Tasks,
@@ -128,7 +129,19 @@ impl Broker {
         let scrape = joined.scrape;
         let fatal = parts.fatal;
         let servers = [clients, nodes, kafka];
-        Ok(BrokerHandle { api, scrape, port, internal_port, tasks, fatal, servers, stop_accepting, health })
+        let connections = parts.connections;
+        Ok(BrokerHandle {
+            api,
+            scrape,
+            connections,
+            port,
+            internal_port,
+            tasks,
+            fatal,
+            servers,
+            stop_accepting,
+            health,
+        })
     }
 }
 
@@ -169,6 +182,12 @@ impl BrokerHandle {
     /// Returns access to the broker's metrics. The data directories stay locked while it exists.
     pub fn scrape(&self) -> BrokerScrape {
         self.scrape.clone()
+    }
+
+    /// Returns whether clients are connected, and another broker could serve them.
+    pub(crate) fn has_clients_that_can_move(&self) -> bool {
+        let is_other = |id: &_| *id != self.api.config.settings.id;
+        self.connections.count_clients() > 0 && self.api.image().active_brokers().keys().any(is_other)
     }
 
     /// Stops the broker in the order that the [module](self) describes. Waits for leadership to move away, but no

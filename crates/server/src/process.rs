@@ -41,6 +41,9 @@ use crate::web_console::{BoundConsole, RunningConsole};
 
 /// Timeout for an orderly shutdown. The tests in `tests/deploy` and `tests/kubernetes` read this line.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
+/// The process runs this much longer than its broker, so that clients that reconnect are refused and ask for the new
+/// leaders. A container's address disappears with its process, and librdkafka then waits 30 s for the connection.
+const LINGER: Duration = Duration::from_secs(1);
 /// The stack of the thread that starts and stops the node, which is as large as that of a main thread.
 const NODE_STACK_BYTES: usize = 8 << 20;
 /// The threads of a controller. One keeps Raft going while the other makes a long decision or builds a snapshot.
@@ -226,7 +229,11 @@ async fn serve(
     let stopping = Instant::now();
     // After a failure, this starts the deadline of the shutdown.
     stop.cancel();
+    let lingers = why.is_none() && node.broker().is_some_and(BrokerHandle::has_clients_that_can_move);
     node.shutdown().await;
+    if lingers {
+        tokio::time::sleep(LINGER).await;
+    }
     info!(after_ms = millis(stopping), "shut down cleanly");
     if let Some(metrics) = metrics {
         metrics.abort();
