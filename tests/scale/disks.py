@@ -38,7 +38,7 @@ def truncation(binary):
             return connection.is_acknowledged()
 
         took = seconds_until("the new leader takes writes", is_writable)
-        assert "truncating" in ahead.log(), "the follower had nothing to truncate"
+        until("the follower logs its truncation", lambda: "truncating" in ahead.log())
         read = (ahead.bytes_read() - before) / len(partitions) / 1024
         return {
             "KiB read for each partition": read,
