@@ -395,7 +395,9 @@ proptest! {
         world.append(0, 10).unwrap();
         block_on(world.replicas[0].job.take().unwrap().0.run()).unwrap();
         prop_assume!(bytes > 0 && world.dir.journal().counters().bytes.get() > bytes);
-        world.hardware.flip_bit(Path::new("/data/journal"), 4096 + u64::from(position) % bytes, 0).unwrap();
+        // The journal is a ring, so more can be written to it than it holds.
+        let position = 4096 + u64::from(position) % bytes.min(JOURNAL_BYTES - 4096);
+        world.hardware.flip_bit(Path::new("/data/journal"), position, 0).unwrap();
         world.crash(Crash::PowerLosingAll, 0);
         world.check(true);
     }
