@@ -41,8 +41,8 @@ use crate::web_console::{BoundConsole, RunningConsole};
 
 /// Timeout for an orderly shutdown. The tests in `tests/deploy` and `tests/kubernetes` read this line.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(60);
-/// The process runs this much longer than its broker, so that clients that reconnect are refused and ask for the new
-/// leaders. A container's address disappears with its process, and librdkafka then waits 30 s for the connection.
+/// The process outlives its broker by this time, so that a client's reconnect fails at once. Otherwise a container's
+/// address would be gone already, and librdkafka would wait 30 s before it asks for the new leaders.
 const LINGER: Duration = Duration::from_secs(1);
 /// The stack of the thread that starts and stops the node, which is as large as that of a main thread.
 const NODE_STACK_BYTES: usize = 8 << 20;

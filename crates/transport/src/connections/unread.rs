@@ -30,7 +30,7 @@ pub struct UnreadData(Mutex<State>);
 #[derive(Default)]
 struct State {
     bytes: usize,
-    /// One charge for each whole step of `bytes`.
+    /// The charges against the user's share: one for each whole step of `bytes`.
     charges: Vec<Charge<ShareOwner>>,
     /// The connection's task, while it does not read from its socket.
     paused: Option<Waker>,
