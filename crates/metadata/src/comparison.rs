@@ -63,7 +63,7 @@ impl Comparison<'_> {
         let chosen = self.best_log(false)?;
         let others = state.log_ends.iter().copied().filter(|end| end.broker != chosen.broker).collect();
         let awaited = state.candidates().chain(state.unheard_brokers().iter().copied());
-        let not_heard = awaited.filter(|broker| self.log_end(*broker).is_none()).collect();
+        let not_heard = awaited.filter(|b| self.log_end(*b).is_none() || self.is_passed_over(*b)).collect();
         reach::mark_if(state.candidates().all(|broker| state.lost_storage(broker).is_some()), Mark::EveryLogGone);
         let leader_epoch = state.leader_epoch;
         Some(Elected::Unclean(UncleanReport { leader_epoch, chosen, others, not_heard, timed_out }))
@@ -72,7 +72,7 @@ impl Comparison<'_> {
     /// Returns `None` until a replica has reported that could lead.
     fn situation(&self) -> Option<Situation> {
         let state = self.state;
-        let best = self.log_ends().map(|end| self.evidence(end.broker)).max()?;
+        let best = self.best_evidence()?;
         let mut asked = state.replicas.iter().chain(state.unheard_brokers().iter().filter(|_| !state.unclean_asked));
         let is_report_due = asked.any(|b| (self.active)(*b) && !state.is_unopened(*b) && self.log_end(*b).is_none());
         Some(Situation { policy: self.policy(), best, reported: self.reported(), is_report_due })
@@ -88,6 +88,10 @@ impl Comparison<'_> {
             UncleanElection::Proactive if !can_serve => UncleanElection::Balanced,
             configured => configured,
         }
+    }
+
+    fn best_evidence(&self) -> Option<Evidence> {
+        self.log_ends().map(|end| self.evidence(end.broker)).max()
     }
 
     fn evidence(&self, broker: BrokerId) -> Evidence {
@@ -110,7 +114,8 @@ impl Comparison<'_> {
         let state = self.state;
         // An unreadable log has no end to report. But it is on the bad disk, so the wait for it would prove nothing.
         let is_unreadable = |b| (self.active)(b) && state.condition(b).availability == Availability::Unreadable;
-        let count = state.candidates().filter(|b| self.log_end(*b).is_some() || is_unreadable(*b)).count();
+        let is_present = |b| (self.log_end(b).is_some() && !self.is_passed_over(b)) || is_unreadable(b);
+        let count = state.candidates().filter(|b| is_present(*b)).count();
         if count < state.candidates().count() || !state.unheard_brokers().is_empty() {
             let quorum = self.config.min_insync_effective(state.replication_factor()).max(2);
             return if count < quorum { Reported::Few } else { Reported::Quorum };
@@ -118,6 +123,19 @@ impl Comparison<'_> {
         let has_all_disks = state.missing_replicas().is_empty() || state.log_search.is_some();
         let has_all_brokers = state.replicas.iter().all(|b| self.log_end(*b).is_some() || state.is_expendable(*b));
         if has_all_disks && has_all_brokers { Reported::AllLogs } else { Reported::AllCandidates }
+    }
+
+    /// Returns whether an unusable replica has reported records that a power loss may have taken from the best usable
+    /// log. The election treats it like a replica that is away: it waits, and after the timeout that log is kept.
+    ///
+    /// Example with `durability=replicated`: after a power loss, broker 1 reports the end 60, and then its disk goes
+    /// offline. Broker 2 reports the end 50. If it led now, broker 1 would truncate the last copy of ten records.
+    fn is_passed_over(&self, broker: BrokerId) -> bool {
+        let rank = |end: ReplicaLogEnd| (self.valid_last_epoch(&end), end.log_end_offset);
+        self.state.is_unusable(broker)
+            && self.state.has_current_history(broker)
+            && self.best_evidence() == Some(Evidence::Unsynced)
+            && self.log_end(broker).map(rank) > self.best_log(false).map(rank)
     }
 
     /// Returns the most complete log (T19): by the leader epoch of its last record, and then by its end. Of equal logs,

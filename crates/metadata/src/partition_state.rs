@@ -311,8 +311,8 @@ pub struct UncleanReport {
     /// The log ends of the other replicas. Everything that they have beyond the end of the chosen log is discarded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<ReplicaLogEnd>,
-    /// Replicas that may have had more records, and did not report their log end. What they have beyond the chosen end
-    /// is discarded.
+    /// Replicas that may have had more records, and did not report their log end or were unusable. What they have
+    /// beyond the chosen end is discarded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_heard: Vec<BrokerId>,
     /// A timeout has ended the wait for another log. Neither the topic's policy nor an operator has accepted a loss.

@@ -319,3 +319,27 @@ fn an_intact_log_waits_for_an_unopened_one_but_not_for_an_unreadable_one() {
         assert_eq!(outcome(&mut cluster), expected);
     }
 }
+
+#[test]
+fn an_unsynced_log_waits_for_a_longer_one_that_is_unusable() {
+    let after_reports = |configs: &[(&str, &str)], end_of_1| {
+        let mut cluster = after_crash(configs, 2);
+        cluster.report_log(1, 0, 0..end_of_1, 40);
+        cluster.report_unusable(1, true, false);
+        cluster.report_log(2, 0, 0..50, 40);
+        cluster
+    };
+    assert_eq!(outcome(&mut after_reports(&[], 60)), Clean, "broker 2 has fsynced every committed record");
+    assert_eq!(outcome(&mut after_reports(&[REPLICATED], 50)), Unclean);
+
+    let mut cluster = after_reports(&[REPLICATED], 60);
+    let mut repaired = cluster.clone();
+    assert_eq!((outcome(&mut cluster), cluster.leader()), (AfterTimeout, Some(2)));
+    assert_eq!(cluster.partition().unclean.as_ref().unwrap().not_heard, ids(&[1]));
+    let epoch = LeaderEpoch::FIRST;
+    let log = LogExtent { latest_epoch: epoch, last_record_epoch: epoch, end: Some(Offset::new(60)) };
+    assert!(cluster.partition().outranks_elected_log(b(1), epoch, log));
+
+    repaired.report_unusable(1, false, false);
+    assert_eq!(repaired.leader(), Some(1));
+}
