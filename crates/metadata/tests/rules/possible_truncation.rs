@@ -180,6 +180,7 @@ fn an_intact_candidate_wins_an_unclean_election_against_a_corrupt_one_whose_log_
     cluster.report_unusable(1, true, false);
     cluster.report_log(1, 0, 0..9, 5);
     cluster.report_end(2, 0, 5);
+    cluster.time_out();
     assert_eq!((cluster.leader(), cluster.partition().recovering), (Some(2), true));
 }
 
