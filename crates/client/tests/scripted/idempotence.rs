@@ -260,6 +260,7 @@ async fn nothing_is_stored_twice_or_out_of_order_and_every_reported_outcome_is_t
         for number in 0..3000 {
             let value = format!("{number:05}");
             deliveries.push((value.clone(), soon(producer.send(record(value))).await.unwrap()));
+            // Paces the records, so that their delivery timeouts expire at different times. Nothing is awaited here.
             if number % 20 == 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

@@ -216,22 +216,16 @@ async fn order_holds_while_the_leader_moves_back_and_forth() {
     let fake = Fake::start(2).await;
     fake.create_topic("t", &[1]);
     let producer = fake.client().await.producer(quick().batch_bytes(300)).unwrap();
-    let moving = async {
-        for turn in 0..20 {
-            fake.change_leader("t", 0, Some(1 + (turn + 1) % 2));
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let sending = async {
-        let mut all = Vec::new();
-        for start in (0..3000).step_by(100) {
-            all.extend(send_numbers(&producer, 0, start..start + 100).await);
-            tokio::time::sleep(Duration::from_millis(3)).await;
-        }
-        all
-    };
-    let (_, deliveries) = tokio::join!(moving, sending);
-    for (expected, delivery) in deliveries.into_iter().enumerate() {
+    let mut deliveries = Vec::new();
+    for turn in 0..30 {
+        // The leader moves as soon as it has acknowledged the first of 100 records, so the others are on their way.
+        let start = turn as usize * 100;
+        let mut sent = send_numbers(&producer, 0, start..start + 100).await;
+        assert_eq!(soon(sent.remove(0)).await.unwrap().offset, Some(Offset::new(start as i64)));
+        fake.change_leader("t", 0, Some(1 + (turn + 1) % 2));
+        deliveries.extend((start + 1..).zip(sent));
+    }
+    for (expected, delivery) in deliveries {
         assert_eq!(soon(delivery).await.unwrap().offset, Some(Offset::new(expected as i64)));
     }
     assert_eq!(fake.values("t", 0), numbers(0..3000));
