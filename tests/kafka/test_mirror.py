@@ -1,7 +1,6 @@
 """Stock clients move between two clusters, of which one mirrors the other (M1 to M4)."""
 
 import contextlib
-import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -428,26 +427,6 @@ def test_an_open_transaction_makes_a_cut_over_give_up(source, cluster, mirror):
     assert "--force" in mirror.rejection("cut-over")
     mirror.run("cut-over", "--force")
     assert values(cluster, topic) == [b"open", b"2"] and fences(source, topic)
-
-
-def test_a_fence_that_arrives_after_its_cut_over_has_failed_is_removed(source, cluster, mirror):
-    late, foreign = (create_topic(source, mirror.named(name)) for name in ("late", "foreign"))
-    producer = transaction(ConfluentTransactions(source.kafka, mirror.named("shop")), late, b"open")
-    log_in(mirror, source, "mover")
-    mirror.run("create")
-    mirror.until_copied(late, 1)
-    assert "open transaction" in mirror.rejection("cut-over", "--force", "--abort-after", "2s")
-    mirror.until_listed("topic", late, "has no fence", lambda it: not it["is_fenced"])
-    producer.commit()
-
-    # A delayed request creates the same two ACLs as these commands.
-    tag = "User:highwater-cut-over-" + json.loads(cluster.command("cluster", "describe", "-o", "json"))["cluster_id"]
-    for principal, topic in ("User:*", foreign), ("User:*", late), (tag, late):
-        source.command("acl", "create", "--deny", principal, "--operation", "write", "--topic", topic)
-    until("the late fence is removed", lambda: not fences(source, late))
-    assert "somebody else has fenced" in mirror.rejection("cut-over", foreign, "--force")
-    mirror.run("cut-over", late, "--force")
-    assert len(fences(source, late)) == 1
 
 
 def test_adopt_leads_back_after_a_cut_over(source, cluster, mirror):

@@ -6,8 +6,7 @@
 //!    Raise the config epoch, and copy the configs for the last time.
 //! 4. Read the offsets again, at least [`QUIET`] later. If they are the same, promote all topics in one decision.
 //!
-//! If that does not succeed in time, the topics follow the source again, and the fence is removed. So is a fence that
-//! reaches the source only after that, which its [tag](fence_tag) identifies.
+//! If that does not succeed in time, the topics follow the source again, and the fence is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,14 +20,12 @@ use kafka_protocol::ResponseError;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::service::RunningMirror;
-use crate::source::{Boundary, SourceError, SourcePartition, fence_tag};
+use crate::source::{Boundary, SourceError, SourcePartition};
 
 /// The time in which writes land that the source had authorized before it was fenced.
 const QUIET: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const UNFENCE_RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The interval at which the source's ACLs are searched for late fences, while a topic's last cut-over has failed.
-const LATE_FENCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The log end offset of each partition at the source.
 type Ends = BTreeMap<TopicPartition, (SourcePartition, Offset)>;
@@ -54,7 +51,6 @@ struct CutOver<'a> {
     attempt: MetadataVersion,
     topics: Vec<TopicId>,
     fence: Vec<Acl>,
-    tags: Vec<Acl>,
     is_fence_created: bool,
     /// The ends that were read behind the fence, and when they were first seen.
     ends: Option<(Ends, Instant)>,
@@ -62,7 +58,6 @@ struct CutOver<'a> {
 
 pub(super) async fn run(mirror: &RunningMirror) {
     let mut images = mirror.broker.api.link.subscribe();
-    let mut next_search = Instant::now();
     loop {
         let image = Arc::clone(&images.borrow_and_update());
         let closing = image.mirror_topics(&mirror.name).find_map(|(_, state)| match state.state {
@@ -73,14 +68,7 @@ pub(super) async fn run(mirror: &RunningMirror) {
             CutOver::new(mirror, &image, attempt).run(Instant::now() + timeout).await;
             continue;
         }
-        let has_failed = image.mirror_topics(&mirror.name).any(|(_, state)| state.cut_over_failure.is_some());
-        let mut source_acls = Vec::new();
-        if has_failed && next_search <= Instant::now() {
-            // A mirror that never creates a fence needs no permission to list ACLs, so an error is not a problem.
-            source_acls = mirror.source.acls().await.unwrap_or_default();
-            next_search = Instant::now() + LATE_FENCE_INTERVAL;
-        }
-        let problem = remove_fences(mirror, &image, &source_acls).await.err();
+        let problem = remove_fences(mirror, &image).await.err();
         mirror.set_problems(
             "fences",
             problem.iter().map(|why| format!("the fence of a failed cut-over can't be removed: {why}")).collect(),
@@ -89,22 +77,14 @@ pub(super) async fn run(mirror: &RunningMirror) {
             biased;
             changed = images.changed() => if changed.is_err() { return },
             () = sleep(UNFENCE_RETRY_PAUSE), if problem.is_some() => {}
-            () = sleep_until(next_search), if has_failed => {}
         }
     }
 }
 
-/// Removes the fences of the cut-overs that have failed: those in the metadata, and those with a tag in `source_acls`.
-async fn remove_fences(mirror: &RunningMirror, image: &ClusterImage, source_acls: &[Acl]) -> Result<(), String> {
-    let mut topics = Vec::new();
-    let mut fence = Vec::new();
-    for (topic, state) in image.mirror_topics(&mirror.name).filter(|(_, state)| !state.is_promoted()) {
-        let tag = fence_tag(image, &topic.name);
-        if state.has_fence || source_acls.contains(&tag) {
-            topics.push(topic.id);
-            fence.extend([fence_acl(&topic.name), tag]);
-        }
-    }
+/// Removes the fences of the cut-overs that have failed.
+async fn remove_fences(mirror: &RunningMirror, image: &ClusterImage) -> Result<(), String> {
+    let fenced = image.mirror_topics(&mirror.name).filter(|(_, state)| state.has_fence && !state.is_promoted());
+    let (topics, fence): (Vec<_>, Vec<_>) = fenced.map(|(topic, _)| (topic.id, fence_acl(&topic.name))).unzip();
     if topics.is_empty() {
         return Ok(());
     }
@@ -135,14 +115,13 @@ impl<'a> CutOver<'a> {
     fn new(mirror: &'a RunningMirror, image: &ClusterImage, attempt: MetadataVersion) -> Self {
         let closing: Vec<_> =
             image.mirror_topics(&mirror.name).filter(|(_, state)| state.attempt() == Some(attempt)).collect();
-        let fenced = closing.iter().filter(|(_, state)| state.has_fence);
-        let (fence, tags) = fenced.map(|(topic, _)| (fence_acl(&topic.name), fence_tag(image, &topic.name))).unzip();
+        let fence =
+            closing.iter().filter(|(_, state)| state.has_fence).map(|(topic, _)| fence_acl(&topic.name)).collect();
         Self {
             mirror,
             attempt,
             topics: closing.iter().map(|(topic, _)| topic.id).collect(),
             fence,
-            tags,
             is_fence_created: false,
             ends: None,
         }
@@ -189,7 +168,7 @@ impl<'a> CutOver<'a> {
         if !self.is_fence_created && !self.fence.is_empty() {
             confirm_metadata(self.mirror).await.map_err(Obstacle::Wait)?;
             self.closing_topics()?;
-            self.mirror.source.create_acls(&[&self.tags[..], &self.fence[..]].concat()).await?;
+            self.mirror.source.create_acls(&self.fence).await?;
             self.is_fence_created = true;
         }
         let ends = self.read_ends(&topics).await?;
@@ -206,9 +185,6 @@ impl<'a> CutOver<'a> {
             .await
             .pop()
             .map_or(Ok(()), |problem| Err(Obstacle::Wait(problem)))?;
-        if !self.tags.is_empty() {
-            self.mirror.source.delete_acls(&self.tags).await?;
-        }
         sleep_until(seen_at + QUIET).await;
         let last = self.read_ends(&topics).await?;
         if let Some((at, _)) = last.iter().find_map(|(tp, end)| (ends.get(tp) != Some(end)).then_some(end)) {

@@ -11,7 +11,6 @@ use highwater_views::{MirrorStatus, MirrorStep, MirrorTopicState};
 
 use super::{applies_to, check_accepted, find_topics};
 use crate::service::{MirrorService, RunningMirror};
-use crate::source::fence_tag;
 
 /// A topic that is further behind is not cut over, because its producers would wait for too long.
 const BEHIND_MAX: Duration = Duration::from_secs(5);
@@ -171,7 +170,6 @@ async fn plan_fence(
         .acls()
         .await
         .map_err(|error| RequestError::invalid(format!("the source can't be fenced: {error}; or {advice}")))?;
-    let image = mirror.broker.api.image();
     let plan = |topic: &Arc<TopicState>| {
         // With allow.everyone.if.no.acl.found, the first ACL of a topic would also lock out its consumers and the
         // mirror.
@@ -181,8 +179,7 @@ async fn plan_fence(
                 topic.name
             )));
         }
-        let is_own = topic.mirror.as_ref().is_some_and(|state| state.has_fence)
-            || acls.contains(&fence_tag(&image, &topic.name));
+        let is_own = topic.mirror.as_ref().is_some_and(|state| state.has_fence);
         if !is_own && acls.contains(&fence_acl(&topic.name)) {
             let name = &topic.name;
             return Err(RequestError::invalid(format!(

@@ -25,7 +25,7 @@ use self::losses::check_accepted;
 use crate::nodes::NodeCall;
 use crate::patterns::{Patterns, or_all};
 use crate::service::{MirrorService, RunningMirror};
-use crate::source::{fence_tag, source_topic};
+use crate::source::source_topic;
 use crate::verify::Outcome;
 
 /// The longest time for which a fail-over waits for current facts about the source.
@@ -226,14 +226,9 @@ impl MirrorService {
         let before = self.broker.api.image();
         let mut acls = mirror.source.acls().await?;
         let image = self.broker.api.image();
-        let listed: BTreeSet<&Acl> = acls.iter().collect();
-        let mut fences = BTreeSet::new();
-        for topic in before.topics.values().chain(image.topics.values()) {
-            let tag = fence_tag(&image, &topic.name);
-            if topic.mirror.as_ref().is_some_and(|state| state.has_fence || listed.contains(&tag)) {
-                fences.extend([fence_acl(&topic.name), tag]);
-            }
-        }
+        let fenced = before.topics.values().chain(image.topics.values());
+        let fenced = fenced.filter(|topic| topic.mirror.as_ref().is_some_and(|state| state.has_fence));
+        let fences: BTreeSet<Acl> = fenced.map(|topic| fence_acl(&topic.name)).collect();
         let topics: Vec<_> = image.mirror_topics(name).map(|(topic, _)| &topic.name).collect();
         acls.retain(|acl| !fences.contains(acl));
         let (mut acls, others): (Vec<_>, Vec<_>) =

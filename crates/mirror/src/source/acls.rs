@@ -1,9 +1,7 @@
 //! The source's ACLs, and the fence of a cut-over.
 
 use highwater_kafka_client::text;
-use highwater_metadata::{ClusterImage, fence_acl};
-use highwater_security::{Acl, Operation, PatternFilter, PatternType, Permission, Principal, ResourceType};
-use highwater_types::TopicName;
+use highwater_security::{Acl, Operation, PatternFilter, PatternType, Permission, ResourceType};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
@@ -14,14 +12,6 @@ use super::{Source, SourceError};
 
 /// "Any value" in a filter.
 const ANY: i8 = 1;
-
-/// Returns the ACL that marks a topic's fence as this cluster's. It denies Write to a user that does not exist.
-///
-/// A request that creates a fence can reach the source after its cut-over has failed and was cleaned up. The fence then
-/// looks like anybody's ACL. So the same request creates this tag. A cut-over deletes the tag before it promotes.
-pub fn fence_tag(image: &ClusterImage, topic: &TopicName) -> Acl {
-    Acl { principal: Principal::user(&format!("highwater-cut-over-{}", image.cluster_id)), ..fence_acl(topic) }
-}
 
 /// Returns `None` if the ACL has a value that only the source knows.
 fn parse(resource: &DescribeAclsResource, entry: &AclDescription) -> Option<Acl> {

@@ -24,7 +24,6 @@ use kafka_protocol::protocol::Request;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-pub(crate) use self::acls::fence_tag;
 pub(crate) use self::groups::{GroupOffsets, SourceGroup, SourceOffset};
 pub(crate) use self::records::{Boundary, FetchOptions, Fetched, FetchedPartition, fetch};
 pub(crate) use self::topics::{SourceConfigs, SourcePartition, source_topic};
