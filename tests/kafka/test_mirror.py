@@ -429,6 +429,34 @@ def test_an_open_transaction_makes_a_cut_over_give_up(source, cluster, mirror):
     assert values(cluster, topic) == [b"open", b"2"] and fences(source, topic)
 
 
+def test_a_fence_that_arrives_after_its_cut_over_has_failed_is_reported_and_kept(source, cluster, mirror):
+    late, frozen = (create_topic(source, mirror.named(name)) for name in ("late", "frozen"))
+    producer = transaction(ConfluentTransactions(source.kafka, mirror.named("shop")), late, b"open")
+    log_in(mirror, source, "mover")
+    mirror.run("create")
+    mirror.until_copied(late, 1)
+    assert "open transaction" in mirror.rejection("cut-over", late, "--force", "--abort-after", "2s")
+    mirror.until_listed("topic", late, "has no fence", lambda it: not it["is_fenced"])
+    producer.commit()
+
+    # A delayed request, another cluster's cut-over and an operator all create this ACL.
+    fence = ["--deny", "User:*", "--operation", "write", "--topic"]
+    for topic in frozen, late:
+        source.command("acl", "create", *fence, topic)
+    mirror.until_listed("topic", late, "is fenced", lambda it: it["is_fenced"])
+    assert not mirror.topic(frozen)["is_fenced"], "no cut-over of it has failed"
+    assert f"the source is still fenced (Deny User:* Write) for topic {late}" in mirror.run("status", "--wait")
+    assert "although the cut-over has failed" in " ".join(attempt(cluster, "explain", late).stdout.split())
+    assert "is already fenced" in mirror.rejection("cut-over", late, "--force")
+    assert fences(source, late)
+
+    source.command("acl", "delete", *fence, late, "--host", "*", "--yes")
+    mirror.until_listed("topic", late, "has no fence", lambda it: not it["is_fenced"])
+    until("the source has no fence", lambda: not fences(source, late))
+    mirror.run("cut-over", late, "--force")
+    assert fences(source, late)
+
+
 def test_adopt_leads_back_after_a_cut_over(source, cluster, mirror):
     topic, group = create_topic(source, mirror.named("orders")), mirror.named("billing")
     write(source, topic, range(10))

@@ -195,8 +195,8 @@ finding_kinds! {
          those that are not copied.",
         "Follow the finding: it names the error or the rate limit if there is one.";
     MIRROR_SYNC_FAILING = Risk, "mirror_sync_failing",
-        "A mirror can't create or update a topic, list the source's groups, or remove the ACL by which a failed \
-         cut-over has fenced the source.",
+        "A mirror can't create or update a topic, or list the source's groups. Or the source is still fenced after a \
+         failed cut-over.",
         "Remove the cause that the error names. The mirror retries automatically.";
     MIRROR_OFFSETS_NOT_COPIED = Risk, "mirror_offsets_not_copied",
         "A mirror can't copy the offsets of a consumer group or a queue. After a fail-over, its members would repeat \

@@ -103,7 +103,7 @@ pub struct TopicMirror {
     /// A cut-over may have created the [fence](fence_acl) at the source. It is removed unless the cut-over succeeds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_fence: bool,
-    /// Why the last cut-over has failed.
+    /// Why the last cut-over has failed. While this is set, the manager reports a fence that arrives late.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cut_over_failure: Option<String>,
     /// The topic has all records that the source had at this time, or it was empty then. `None`: not known.
@@ -299,6 +299,11 @@ impl TopicMirror {
         if let MirrorState::Closing { attempt, .. } = self.state { Some(attempt) } else { None }
     }
 
+    /// Returns whether the last cut-over has failed, and its fence counts as removed.
+    pub fn is_cut_over_undone(&self) -> bool {
+        self.cut_over_failure.is_some() && !self.has_fence
+    }
+
     /// Returns whether the source's topic with this id is the one that is mirrored, as far as the source has ids.
     pub fn has_source_id(&self, id: TopicId) -> bool {
         id == self.source_id || id.is_nil() || self.source_id.is_nil()
@@ -352,13 +357,13 @@ impl ClusterImage {
     }
 
     /// Stops all topics that are not promoted, after a restore of the metadata. The lost history may have promoted
-    /// them, so their fences stay.
+    /// them, so their fences stay, and are not reported as late ones.
     pub(crate) fn stop_mirrored_topics(&mut self) {
         let why = "the cluster's metadata was restored from an older copy, so clients may have written to the topic";
         for topic in self.topics.values_mut() {
             if let Some(mirror) = topic.unpromoted_mirror() {
                 let state = MirrorState::Stopped { why: why.to_owned() };
-                let stopped = TopicMirror { state, has_fence: false, ..mirror.clone() };
+                let stopped = TopicMirror { state, has_fence: false, cut_over_failure: None, ..mirror.clone() };
                 Arc::make_mut(topic).mirror = Some(Arc::new(stopped));
             }
         }

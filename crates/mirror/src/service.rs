@@ -1,6 +1,6 @@
 //! Starts and stops the tasks of each mirror, as the metadata says.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -13,7 +13,9 @@ use highwater_diagnostics::{MirrorReport, MirroredPartition, Omission};
 use highwater_env::Pacer;
 use highwater_metadata::{ClusterImage, Mirror, MirrorUpdate, NodeCommand};
 use highwater_replica::Tasks;
-use highwater_types::{ErrorCode, GroupId, MetadataVersion, Outcome, RequestError, TimestampMs, TopicPartition};
+use highwater_types::{
+    ErrorCode, GroupId, MetadataVersion, Outcome, RequestError, TimestampMs, TopicId, TopicPartition,
+};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -58,6 +60,8 @@ pub(crate) struct RunningMirror {
     pub pacer: Mutex<Pacer>,
     /// The configs that the manager can't copy, by topic.
     pub unsupported_configs: Mutex<BTreeMap<String, Vec<String>>>,
+    /// See [`MirrorReport::late_fences`].
+    pub late_fences: Mutex<BTreeSet<TopicId>>,
     /// The groups that this broker coordinates.
     pub groups: KnownGroups,
     /// An earlier update of a topic's configs may still arrive, so the manager has to raise the config epoch.
@@ -139,6 +143,7 @@ impl MirrorService {
             traffic: Mutex::default(),
             pacer: Mutex::default(),
             unsupported_configs: Mutex::default(),
+            late_fences: Mutex::default(),
             groups: KnownGroups::default(),
             has_configs_in_flight: AtomicBool::new(false),
             problems: Mutex::default(),
@@ -255,6 +260,12 @@ impl RunningMirror {
         Ok(())
     }
 
+    /// Fails unless this broker's metadata has all that was decided before this call.
+    pub async fn confirm_metadata(&self) -> Result<(), String> {
+        let is_confirmed = self.broker.api.partitions.confirm_metadata().await;
+        is_confirmed.then_some(()).ok_or_else(|| "this broker can't reach a quorum of controllers".to_owned())
+    }
+
     /// Replaces the problems of a task, and logs the new ones.
     pub fn set_problems(&self, task: &'static str, mut problems: Vec<String>) {
         const REPORTED_MAX: usize = 20;
@@ -266,7 +277,7 @@ impl RunningMirror {
         let mut all = self.problems.lock();
         let known = all.entry(task).or_default();
         for problem in problems.iter().filter(|problem| !known.contains(problem)) {
-            tracing::warn!(mirror = self.name, problem, "the mirror can't copy all {task}");
+            tracing::warn!(mirror = self.name, problem, "the mirror has a problem with {task}");
         }
         *known = problems;
     }
@@ -296,6 +307,7 @@ impl RunningMirror {
         }));
         MirrorReport {
             omissions,
+            late_fences: self.late_fences.lock().clone(),
             source_addresses: self.source.addresses(),
             source_problem: self.source.problem().filter(|_| self.source.failures() > 1),
             problems: self.problems.lock().values().flatten().cloned().collect(),

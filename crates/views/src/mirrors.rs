@@ -109,7 +109,7 @@ pub struct MirrorTopicStatus {
     pub problem: Option<String>,
     /// Why the last cut-over has failed.
     pub cut_over_failure: Option<String>,
-    /// The mirror has created an ACL at the source that denies writes to the topic.
+    /// The source has an ACL that denies writes to the topic: that of a cut-over, or any after a failed cut-over.
     pub is_fenced: bool,
     /// The source has deleted records before they were copied, within the last day. This text names the last of them.
     pub missed_records: Option<String>,

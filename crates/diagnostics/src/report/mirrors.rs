@@ -1,10 +1,11 @@
 //! A broker's report on a mirror, and the status that follows from the reports of all brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{ClusterImage, MirrorState, MissedRecords, TopicMirror, TopicState};
-use highwater_types::{BrokerId, GroupId, LeaderEpoch, Offset, TimestampMs, TopicPartition, utc, words};
+use highwater_types::{BrokerId, GroupId, LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition, utc, words};
 use highwater_views::{
     MirrorGroupState, MirrorGroupStatus, MirrorPartitionStatus, MirrorStatus, MirrorTopicState, MirrorTopicStatus,
 };
@@ -36,6 +37,10 @@ pub struct MirrorReport {
     /// The topics, configs and offsets that applications need, and that the mirror does not copy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omissions: Vec<Omission>,
+    /// The topics that the manager last saw fenced at the source, although their cut-over was undone. It is not known
+    /// who has fenced them. Nothing is lost by that, so these are no [`Self::problems`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub late_fences: BTreeSet<TopicId>,
 }
 
 /// The progress of a mirrored partition, at its leader.
@@ -119,8 +124,14 @@ pub fn mirror_status(
         format!("{noun} {} can't use the source: {problem}", words::join(brokers))
     });
     let problems = source_problems.chain(reports.iter().flat_map(|(_, report)| report.problems.iter().cloned()));
-    let mut topics: Vec<_> =
-        image.mirror_topics(name).map(|(topic, state)| topic_status(topic, state, &partitions, now)).collect();
+    let status_of = |(topic, state): (&Arc<TopicState>, &TopicMirror)| {
+        let mut status = topic_status(topic, state, &partitions, now);
+        // The report may be from before a new cut-over or a fail-over.
+        status.is_fenced |=
+            state.is_cut_over_undone() && reports.iter().any(|(_, report)| report.late_fences.contains(&topic.id));
+        status
+    };
+    let mut topics: Vec<_> = image.mirror_topics(name).map(status_of).collect();
     topics.sort_by(|one, other| one.topic.cmp(&other.topic));
     let addresses: BTreeSet<&String> = reports.iter().flat_map(|(_, report)| &report.source_addresses).collect();
     let status = MirrorStatus {

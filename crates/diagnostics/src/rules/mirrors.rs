@@ -76,6 +76,7 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
             found.extend(unusable);
             found.extend(late.iter().filter_map(|(cause, partitions)| mirror.behind(*cause, partitions)));
             found.extend(mirror.sync_failing());
+            found.extend(mirror.still_fenced());
             found.extend(offsets);
             found.extend(mirror.groups().filter_map(|group| mirror.group_waits(group)));
         }
@@ -306,6 +307,26 @@ impl<'a> MirrorFacts<'a> {
         Some(Finding {
             what: format!("Mirror `{}` can't keep all topics, groups or ACLs in sync with its source.", self.name),
             why: why.join(" "),
+            ..self.about(MIRROR_SYNC_FAILING, fenced)
+        })
+    }
+
+    fn still_fenced(&self) -> Option<Finding> {
+        let fenced = self.topics.iter().filter(|topic| topic.status.is_fenced && topic.mirror.is_cut_over_undone());
+        let fenced: Vec<&TopicName> = fenced.map(|topic| topic.name).collect();
+        (!fenced.is_empty()).then(|| Finding {
+            what: format!(
+                "The source of mirror `{}` is fenced for {}, although the cut-over has failed.",
+                self.name,
+                names(fenced.iter().copied())
+            ),
+            why: "Neither the source nor this cluster accepts writes. A late request of the cut-over may have created \
+                  the ACL that denies Write to `User:*`, but another cluster or an operator creates the same one."
+                .to_owned(),
+            advice: "Find out who has created that ACL. Keep it if it is intended, or if any cluster has promoted the \
+                     topic or is about to: two clusters would accept writes without it. Otherwise delete it at the \
+                     source."
+                .to_owned(),
             ..self.about(MIRROR_SYNC_FAILING, fenced)
         })
     }

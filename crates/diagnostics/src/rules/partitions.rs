@@ -151,7 +151,7 @@ fn unavailable(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
 fn awaited_brokers(state: &PartitionState) -> Vec<BrokerId> {
     let missing = state.missing_replicas();
     let is_awaited = |broker: &BrokerId| {
-        missing.contains(broker) || state.is_unopened(*broker) || state.log_ends.iter().all(|end| end.broker != *broker)
+        missing.contains(broker) || state.is_unusable(*broker) || state.log_ends.iter().all(|end| end.broker != *broker)
     };
     let mut awaited: Vec<BrokerId> = state.candidates().filter(is_awaited).collect();
     if awaited.is_empty() {

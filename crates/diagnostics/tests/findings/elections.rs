@@ -65,6 +65,16 @@ fn an_election_after_a_crash_names_the_broker_that_it_waits_for() {
 }
 
 #[test]
+fn an_election_names_a_broker_that_has_reported_its_log_and_can_not_use_it() {
+    let mut fixture = Fixture::new(3, &[("logs", &[&[1, 2]])]);
+    let partition = &mut fixture.topic("logs").partitions[0];
+    (partition.leader, partition.isr, partition.last_known_elr) = (None, Vec::new(), vec![b(1), b(2)]);
+    partition.log_ends = vec![log_end(1, 60), log_end(2, 50)];
+    partition.update_condition(b(1), |condition| condition.availability = Availability::Unusable);
+    fixture.assert_says("waits for broker 1 to compare logs.");
+}
+
+#[test]
 fn an_unclean_election_is_reported_for_a_day_with_the_records_that_were_discarded() {
     let mut fixture = after_election(UncleanReport { others: vec![log_end(2, 120)], ..election(100) }, ago(25 * 3600));
     assert_eq!(fixture.texts(), Vec::<String>::new(), "that was more than a day ago");

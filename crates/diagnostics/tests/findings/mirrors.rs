@@ -178,6 +178,21 @@ fn the_other_problems_of_a_mirror_are_one_finding() {
 }
 
 #[test]
+fn a_late_fence_is_no_loss_and_is_reported_only_until_the_next_cut_over() {
+    let mut fixture = following();
+    let topic = fixture.topic("payments").id;
+    report(&mut fixture, 1).late_fences.insert(topic);
+    payments(&mut fixture).cut_over_failure = Some("timeout".to_owned());
+    fixture.assert_says("mirror_sync_failing: The source of mirror `old` is fenced for `payments`, although");
+    assert_eq!(fixture.report.mirrors()[0].losses, []);
+
+    let state = payments(&mut fixture);
+    (state.cut_over_failure, state.has_fence) = (None, true);
+    state.state = MirrorState::Closing { attempt: highwater_types::MetadataVersion::ZERO, timeout_ms: 1 };
+    assert_eq!(fixture.texts(), NOTHING);
+}
+
+#[test]
 fn missed_records_are_reported_for_a_day() {
     let mut fixture = following();
     let missed = |at| MissedRecords { partition: PartitionId::new(3), from: Offset::new(10), to: Offset::new(50), at };

@@ -429,6 +429,7 @@ impl MirrorDecision<'_> {
         let name = &source.name;
         self.check_not_failed_over()?;
         let mut source = source.clone();
+        let mut cut_over_failure = None;
         if let Some(old) = self.image.topic_by_name(name.as_str()).cloned() {
             let (_, mirror) = self.topic(old.id)?;
             if mirror.is_promoted() {
@@ -440,13 +441,19 @@ impl MirrorDecision<'_> {
             let mut own = old.configs.clone();
             own.retain(|key, _| !MIRRORED_CONFIGS.contains(&key.as_str()) && !old.defaulted.contains(key));
             source.configs.get_or_insert_default().extend(own);
+            cut_over_failure.clone_from(&mirror.cut_over_failure);
             self.delete_topic(name)?;
         }
         self.change_mirror(|mirror| {
             mirror.excluded.remove(name);
             mirror.excluded_ids.remove(name);
         })?;
-        self.create_topic(&source, at)
+        self.create_topic(&source, at)?;
+        // The fence of that cut-over may still arrive at the source.
+        if let Some(new) = self.image.topic_by_name(name.as_str()).map(|topic| topic.id) {
+            self.change_topic(new, |mirror| mirror.cut_over_failure = cut_over_failure);
+        }
+        Ok(())
     }
 
     fn delete_topic(&mut self, name: &TopicName) -> Result<(), CommandError> {

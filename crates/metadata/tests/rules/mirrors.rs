@@ -198,6 +198,17 @@ fn a_restarted_topic_keeps_the_configs_that_were_set_here() {
 }
 
 #[test]
+fn a_restarted_topic_remembers_the_failed_cut_over_whose_fence_may_still_arrive() {
+    let mut cluster = Cluster::mirroring();
+    cluster.begin_cut_over();
+    let attempt = cluster.state().attempt().unwrap();
+    cluster.update(MirrorUpdate::CutOverFailed { attempt, why: "late".into() }).unwrap();
+    cluster.update(MirrorUpdate::FenceRemoved { topics: vec![cluster.orders().id] }).unwrap();
+    cluster.command(MirrorCommand::Restart { topics: vec![source(2)], at: AT }).unwrap();
+    assert_eq!(cluster.state().cut_over_failure.as_deref(), Some("late"));
+}
+
+#[test]
 fn a_topic_that_exists_is_taken_only_by_adoption() {
     let mut cluster = Cluster::new(3);
     cluster.place("orders", 1, 3).unwrap();

@@ -89,7 +89,7 @@ async fn remove_fences(mirror: &RunningMirror, image: &ClusterImage) -> Result<(
         return Ok(());
     }
     // The source's ACLs have no epoch. A replaced manager would remove the fence of its successor's cut-over.
-    confirm_metadata(mirror).await?;
+    mirror.confirm_metadata().await?;
     let current = mirror.broker.api.image();
     let is_abandoned = |id: &TopicId| {
         let state = current.topic(*id).and_then(|topic| topic.mirror.as_deref());
@@ -104,11 +104,6 @@ async fn remove_fences(mirror: &RunningMirror, image: &ClusterImage) -> Result<(
         deleted => deleted?,
     }
     mirror.update(MirrorUpdate::FenceRemoved { topics }).await.map_err(|error| error.message)
-}
-
-async fn confirm_metadata(mirror: &RunningMirror) -> Result<(), String> {
-    let is_confirmed = mirror.broker.api.partitions.confirm_metadata().await;
-    is_confirmed.then_some(()).ok_or_else(|| "this broker can't reach a quorum of controllers".to_owned())
 }
 
 impl<'a> CutOver<'a> {
@@ -166,7 +161,7 @@ impl<'a> CutOver<'a> {
     async fn try_to_promote(&mut self) -> Result<(), Obstacle> {
         let topics = self.closing_topics()?;
         if !self.is_fence_created && !self.fence.is_empty() {
-            confirm_metadata(self.mirror).await.map_err(Obstacle::Wait)?;
+            self.mirror.confirm_metadata().await.map_err(Obstacle::Wait)?;
             self.closing_topics()?;
             self.mirror.source.create_acls(&self.fence).await?;
             self.is_fence_created = true;

@@ -2,6 +2,7 @@
 //! cut-overs. All that its successor needs is in the metadata.
 
 mod cut_over;
+mod late_fences;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,8 +39,10 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
             () = replaced => {}
             () = Box::pin(follow_topics(&mirror)) => {}
             () = Box::pin(cut_over::run(&mirror)) => {}
+            () = Box::pin(late_fences::watch(&mirror)) => {}
         }
         mirror.unsupported_configs.lock().clear();
+        mirror.late_fences.lock().clear();
         mirror.set_problems("topics", Vec::new());
         mirror.set_problems("fences", Vec::new());
     }

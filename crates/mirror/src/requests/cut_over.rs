@@ -183,7 +183,9 @@ async fn plan_fence(
         if !is_own && acls.contains(&fence_acl(&topic.name)) {
             let name = &topic.name;
             return Err(RequestError::invalid(format!(
-                "somebody else has fenced topic {name} at the source, and may undo that: {advice}"
+                "topic {name} is already fenced at the source, so find out who has done that. If it was another \
+                 cluster, do not cut over. If it was a failed cut-over, see `highwater explain`. If it was an \
+                 operator, {advice}"
             )));
         }
         Ok((topic.id, true))

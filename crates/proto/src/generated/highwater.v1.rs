@@ -13061,7 +13061,7 @@ pub struct MirrorTopicStatus {
     /// Why the last cut-over has failed.
     #[prost(string, optional, tag = "4")]
     pub cut_over_failure: ::core::option::Option<::prost::alloc::string::String>,
-    /// The mirror has created an ACL at the source that denies writes to the topic.
+    /// The source has an ACL that denies writes to the topic: that of a cut-over, or any after a failed cut-over.
     #[prost(bool, tag = "5")]
     pub is_fenced: bool,
     /// The source has deleted records before they were copied, within the last day. This text names the last of them.

@@ -322,7 +322,7 @@ impl Log {
             if !log.corruption.iter().any(|known| known.start <= range.start && range.end <= known.end) {
                 tracing::warn!(
                     directory = %log.dir.display(), %range,
-                    "found corruption in a segment; it will be repaired from another replica"
+                    "found corruption in a segment; it will be repaired from another replica if there is one"
                 );
             }
             // Ranges that touch become one, but only within a segment: a repair job works on one segment.

@@ -173,6 +173,9 @@ impl Scenario {
                 .await;
             self.event_log
                 .add(result.as_ref().map_or_else(ToString::to_string, |_| "the cut-over is complete".to_owned()));
+            if result.as_ref().is_err_and(|error| error.message.contains("is already fenced")) {
+                self.delete_reported_fences().await?;
+            }
             Ok(result.is_ok())
         })
         .await

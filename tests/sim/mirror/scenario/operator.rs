@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_client::IsolationLevel::{ReadCommitted, ReadUncommitted};
-use highwater_client::{MirrorAlteration, TopicAlteration};
+use highwater_client::{AclFilter, MirrorAlteration, Permission, TopicAlteration};
 use highwater_testkit::workloads::{BackgroundTask, Fallible, retry};
 use tokio::time::{Instant, sleep};
 
@@ -35,6 +35,22 @@ impl Scenario {
             };
             self.event_log.add(format!("an operator changes {what}: {:?}", result.map_err(|error| error.to_string())));
         }
+    }
+
+    /// Does what the runbook says about a fence that has arrived after its cut-over failed. A fence that the mirror
+    /// does not report stays, so that the run fails.
+    pub(super) async fn delete_reported_fences(&self) -> Fallible<()> {
+        // The operator's own request must not be late as well.
+        self.wait_for_health(&self.clusters.source).await?;
+        let (source, target) = (self.source.admin(), self.target.admin());
+        let topics = retry(PATIENCE, || target.describe_mirror(MIRROR)).await?.topics;
+        for status in topics.into_iter().filter(|status| status.is_fenced && status.cut_over_failure.is_some()) {
+            let (name, permission) = (Some(status.topic.clone()), Some(Permission::Deny));
+            let fence = [AclFilter { name, permission, ..AclFilter::default() }];
+            retry(PATIENCE, || source.delete_acls(&fence)).await?;
+            self.event_log.add(format!("an operator has deleted the late fence of {}", status.topic));
+        }
+        Ok(())
     }
 
     /// The target must follow the source's deletions even while it can't append, and must catch up afterwards.

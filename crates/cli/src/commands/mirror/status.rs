@@ -178,10 +178,15 @@ fn notes(mirror: &MirrorStatus) -> Vec<String> {
     let mut losses = mirror.losses.clone();
     losses.retain(|loss| matches!(loss.kind, MirrorLossKind::ApplicationState | MirrorLossKind::RecordsLeftAtSource));
     lines.extend(describe_losses("would be lost", &losses));
-    let fenced: Vec<&str> =
-        mirror.topics.iter().filter(|topic| topic.is_fenced).map(|topic| topic.topic.as_str()).collect();
-    if !fenced.is_empty() {
-        lines.push(format!("the cut-over has fenced the source ({FENCE}) for {}", some_of("topic", &fenced)));
-    }
+    let fenced = |has_failed: bool| {
+        let topics = mirror.topics.iter().filter(|one| one.is_fenced && one.cut_over_failure.is_some() == has_failed);
+        let names: Vec<&str> = topics.map(|topic| topic.topic.as_str()).collect();
+        (!names.is_empty()).then(|| some_of("topic", &names))
+    };
+    lines.extend(fenced(false).map(|topics| format!("the cut-over has fenced the source ({FENCE}) for {topics}")));
+    lines.extend(
+        fenced(true)
+            .map(|topics| format!("the source is still fenced ({FENCE}) for {topics}: see `highwater explain`")),
+    );
     lines
 }
