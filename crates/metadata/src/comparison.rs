@@ -142,7 +142,8 @@ impl Comparison<'_> {
     /// the first in the order of the replicas wins.
     ///
     /// If a candidate seems intact, an unusable replica is passed over, because it may be unable to lead. So is a
-    /// replica outside the candidates that a move has brought, or that would bring deleted records back.
+    /// replica outside the candidates that a move has brought, or that would bring deleted records back. A candidate
+    /// may bring them back, because it can be the only intact copy of the later records.
     fn best_log(&self, is_clean: bool) -> Option<ReplicaLogEnd> {
         let state = self.state;
         let committed = state.reported_high_watermark();
@@ -154,7 +155,7 @@ impl Comparison<'_> {
             Some(_) if has_intact && state.is_unusable(end.broker) => false,
             Some(_) if self.is_current_candidate(end, committed) => true,
             Some(_) if is_clean || state.is_expendable(end.broker) => false,
-            Some(start) => end.log_start_offset >= start,
+            Some(start) => state.is_candidate(end.broker) || end.log_start_offset >= start,
         });
         contenders.rev().max_by_key(|end| {
             let completeness = (end.log_end_offset >= committed, self.valid_last_epoch(end), end.log_end_offset);

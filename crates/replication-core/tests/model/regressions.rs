@@ -199,3 +199,17 @@ fn a_log_end_from_before_the_last_leader_wins_no_election() {
     let setup = Setup { unclean_election: UncleanElection::Proactive, ..setup(2, 2, Durability::Replicated) };
     assert_passes(&setup, &steps, State::UncleanElection, 1);
 }
+
+/// Broker 2 wins an unclean election and deletes a record. Before broker 1 is in sync again, the disk of broker 2 loses
+/// the other records. Broker 1 has them and must win, although it also has the deleted one.
+#[test]
+fn a_candidate_that_has_missed_a_deletion_wins_against_a_bad_disk() {
+    for fault in [DiskFault::Corrupt { sixteenths: 0 }, DiskFault::FlipBit { records: 3 }] {
+        let mut steps = vec![append(2), Step::Calm { rounds: 3 }, Step::Fence(0), Step::Calm { rounds: 4 }, append(1)];
+        steps.extend([Step::CrashAll { last: 1 }, Step::Start { choice: 0, ready: true }]);
+        steps.extend([Step::Start { choice: 0, ready: true }, Step::Calm { rounds: 3 }]);
+        steps.push(Step::DeleteRecords { choice: 0, sixteenths: 11 });
+        steps.extend([Step::Disk { brokers: 0b10, fault, restart: true }, Step::Recover]);
+        assert_passes(&setup(2, 2, Durability::Replicated), &steps, State::UncleanElection, 2);
+    }
+}
