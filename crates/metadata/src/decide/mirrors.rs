@@ -97,6 +97,9 @@ pub(super) fn decide_update(
         MirrorUpdate::RaiseConfigEpoch => decision.raise_config_epoch()?,
         MirrorUpdate::Stop { topic, first_epoch, why } => decision.change_topic(*topic, |mirror| {
             if mirror.is_copied() && mirror.first_epoch == *first_epoch {
+                if mirror.attempt().is_some() {
+                    mirror.cut_over_failure = Some("the topic has stopped".to_owned());
+                }
                 mirror.state = MirrorState::Stopped { why: why.clone() };
             }
         }),

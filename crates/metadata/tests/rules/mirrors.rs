@@ -199,13 +199,18 @@ fn a_restarted_topic_keeps_the_configs_that_were_set_here() {
 
 #[test]
 fn a_restarted_topic_remembers_the_failed_cut_over_whose_fence_may_still_arrive() {
-    let mut cluster = Cluster::mirroring();
-    cluster.begin_cut_over();
-    let attempt = cluster.state().attempt().unwrap();
-    cluster.update(MirrorUpdate::CutOverFailed { attempt, why: "late".into() }).unwrap();
-    cluster.update(MirrorUpdate::FenceRemoved { topics: vec![cluster.orders().id] }).unwrap();
-    cluster.command(MirrorCommand::Restart { topics: vec![source(2)], at: AT }).unwrap();
-    assert_eq!(cluster.state().cut_over_failure.as_deref(), Some("late"));
+    let time_out = |cluster: &mut Cluster| {
+        let attempt = cluster.state().attempt().unwrap();
+        cluster.update(MirrorUpdate::CutOverFailed { attempt, why: "late".into() }).unwrap();
+    };
+    for fail in [time_out, Cluster::stop] {
+        let mut cluster = Cluster::mirroring();
+        cluster.begin_cut_over();
+        fail(&mut cluster);
+        cluster.update(MirrorUpdate::FenceRemoved { topics: vec![cluster.orders().id] }).unwrap();
+        cluster.command(MirrorCommand::Restart { topics: vec![source(2)], at: AT }).unwrap();
+        assert!(cluster.state().is_cut_over_undone());
+    }
 }
 
 #[test]

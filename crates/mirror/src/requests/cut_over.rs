@@ -183,9 +183,9 @@ async fn plan_fence(
         if !is_own && acls.contains(&fence_acl(&topic.name)) {
             let name = &topic.name;
             return Err(RequestError::invalid(format!(
-                "topic {name} is already fenced at the source, so find out who has done that. If it was another \
-                 cluster, do not cut over. If it was a failed cut-over, see `highwater explain`. If it was an \
-                 operator, {advice}"
+                "topic {name} is already fenced at the source. If another cluster has promoted it, do not cut over. \
+                 If a cut-over has failed, run `highwater explain` on its cluster. If an operator has fenced it on \
+                 purpose, {advice}"
             )));
         }
         Ok((topic.id, true))
