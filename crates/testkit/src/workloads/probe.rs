@@ -116,8 +116,10 @@ impl Probe {
                 }
                 _ => continue,
             };
-            records.iter().for_each(|record| self.history.record(read_event(self.reader, &partition.topic, record)));
-            if !records.is_empty() {
+            // Later records are left to other readers. They can be an aborted attempt of a publisher with an id, whose
+            // retry the oracle would then take for a duplicate.
+            if let Some(record) = records.first() {
+                self.history.record(read_event(self.reader, &partition.topic, record));
                 self.history.record(Event::Works { signal: ProgressSignal::Written { partition: partition.clone() } });
                 return Some(offset);
             }
