@@ -143,19 +143,21 @@ impl Comparison<'_> {
     ///
     /// If a candidate seems intact, an unusable replica is passed over, because it may be unable to lead. So is a
     /// replica outside the candidates that a move has brought, or that would bring deleted records back. A candidate
-    /// may bring them back, because it can be the only intact copy of the later records.
+    /// may bring them back if it is longer, because it can be the only intact copy of the later records.
     fn best_log(&self, is_clean: bool) -> Option<ReplicaLogEnd> {
         let state = self.state;
         let committed = state.reported_high_watermark();
         let current = || self.log_ends().filter(|end| self.is_current_candidate(end, committed));
         let has_intact = current().any(|end| state.seems_intact(end.broker));
-        let start = current().filter(|end| !state.is_unusable(end.broker)).map(|end| end.log_start_offset).max();
+        let usable = || current().filter(|end| !state.is_unusable(end.broker));
+        let start = usable().map(|end| end.log_start_offset).max();
+        let is_longer = |end: &ReplicaLogEnd| usable().all(|other| end.log_end_offset > other.log_end_offset);
         let contenders = self.log_ends().filter(|end| match start {
             None => true,
             Some(_) if has_intact && state.is_unusable(end.broker) => false,
             Some(_) if self.is_current_candidate(end, committed) => true,
             Some(_) if is_clean || state.is_expendable(end.broker) => false,
-            Some(start) => state.is_candidate(end.broker) || end.log_start_offset >= start,
+            Some(start) => end.log_start_offset >= start || (state.is_candidate(end.broker) && is_longer(end)),
         });
         contenders.rev().max_by_key(|end| {
             let completeness = (end.log_end_offset >= committed, self.valid_last_epoch(end), end.log_end_offset);
@@ -203,9 +205,24 @@ impl PartitionState {
     }
 
     /// Returns false if the replica's log may be from before an unclean election, which reuses offsets.
-    fn has_current_history(&self, broker: BrokerId) -> bool {
+    pub(crate) fn has_current_history(&self, broker: BrokerId) -> bool {
         let condition = self.condition(broker);
         !condition.may_diverge && condition.lost.is_none() && condition.new_since.is_none()
+    }
+
+    /// Returns the reports whose log start offsets and high watermarks hold for the other logs too.
+    ///
+    /// A log with records that the last unclean election may have discarded can be from a snapshot. It still competes
+    /// by its epoch and end, because a leader may have got those records from a bucket.
+    fn trusted_log_ends(&self) -> impl Iterator<Item = &ReplicaLogEnd> {
+        let may_be_discarded = |end: &ReplicaLogEnd| {
+            self.unclean.as_ref().is_some_and(|unclean| {
+                end.last_epoch != LeaderEpoch::NONE
+                    && end.last_epoch < unclean.leader_epoch
+                    && end.log_end_offset > unclean.chosen.log_end_offset
+            })
+        };
+        self.log_ends.iter().filter(move |end| self.has_current_history(end.broker) && !may_be_discarded(end))
     }
 
     /// Returns the offset below which the reported logs prove that records were committed.
@@ -213,16 +230,15 @@ impl PartitionState {
     /// Restored metadata may have forgotten an unclean election, so the leader epochs decide then. Only a log whose
     /// records were all deleted still counts, because it has no epoch to compete with.
     fn reported_high_watermark(&self) -> Offset {
-        let current = self.log_ends.iter().filter(|end| self.has_current_history(end.broker));
-        let proofs = current.filter(|end| self.log_search.is_none() || end.last_epoch == LeaderEpoch::NONE);
+        let proofs =
+            self.trusted_log_ends().filter(|end| self.log_search.is_none() || end.last_epoch == LeaderEpoch::NONE);
         proofs.map(|end| end.high_watermark).max().unwrap_or(Offset::ZERO)
     }
 
     /// Returns the highest reported log start offset, if it is in the log of `winner` and above that log's start.
     pub(crate) fn later_log_start(&self, winner: BrokerId) -> Option<Offset> {
         let own = self.log_ends.iter().find(|end| end.broker == winner).filter(|_| self.log_search.is_none())?;
-        let current = self.log_ends.iter().filter(|end| self.has_current_history(end.broker));
-        let start = current.map(|end| end.log_start_offset).max()?;
+        let start = self.trusted_log_ends().map(|end| end.log_start_offset).max()?;
         (own.log_start_offset < start && start <= own.log_end_offset).then_some(start)
     }
 

@@ -114,7 +114,7 @@ pub(crate) fn decide_leadership(
         reach::mark_if(report.discarded().is_some(), Mark::UncleanElectionDiscardsRecords);
         reach::mark_if(!report.not_heard.is_empty(), Mark::UncleanElectionWithoutAll);
         next.recovering = true;
-        next.abandoned_epochs = None;
+        next.abandoned_epochs.take_if(|epochs| epochs.contains(&report.chosen.last_epoch));
         next.update_conditions(|broker, condition| condition.may_diverge = broker != report.chosen.broker);
         next.unclean = Some(UncleanReport { leader_epoch: next.leader_epoch, ..report });
     }

@@ -45,6 +45,8 @@ pub struct PartitionState {
     ///
     /// Example: broker 1 appends a record in epoch 4, and broker 2 another one at the same offset in epoch 5. Broker 1
     /// leads again in epoch 6, and commits its record without writing a new one. It has `5..6` stored here first.
+    ///
+    /// They are forgotten only if an unclean election chooses a log that ends in one of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned_epochs: Option<Range<LeaderEpoch>>,
     /// The leader was chosen by an unclean election, and has not reported yet that it has recovered.
@@ -265,9 +267,11 @@ impl PartitionState {
         self.replicas.iter().copied().filter(|broker| self.lost_storage(*broker).is_some_and(may_return)).collect()
     }
 
-    /// Returns the replicas for which [`ReplicaCondition::may_diverge`] holds.
+    /// Returns the replicas whose logs may be from before an unclean election. That includes replicas that have been in
+    /// the ISR since, because a broker can get back an older disk. Only those that may have to lead are trusted.
     pub fn possibly_diverged_replicas(&self) -> Vec<BrokerId> {
-        self.replicas.iter().copied().filter(|broker| self.condition(*broker).may_diverge).collect()
+        let is_trusted = |b| self.isr.contains(&b) || (self.is_candidate(b) && self.has_current_history(b));
+        self.replicas.iter().copied().filter(|b| self.unclean.is_some() && !is_trusted(*b)).collect()
     }
 
     /// Returns the brokers that the [`LogSearch`] still waits for; empty if there is no search.

@@ -19,6 +19,11 @@ pub enum FetchError {
     NotReplica { follower: BrokerId },
     #[error("broker {follower} fetched in broker epoch {asked}, and has restarted since: its epoch is {current} now")]
     StaleBrokerEpoch { follower: BrokerId, asked: BrokerEpoch, current: BrokerEpoch },
+    #[error(
+        "broker {follower} fetched in broker epoch {asked}, in which it is not unfenced according to the leader's \
+         metadata, so fetch again"
+    )]
+    UnknownBrokerEpoch { follower: BrokerId, asked: BrokerEpoch },
     /// The follower's log has nothing in common with what the leader still has. The follower has to begin a new log at
     /// `start`.
     #[error(
@@ -32,7 +37,7 @@ impl FetchError {
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::FencedLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
-            Self::UnknownLeaderEpoch { .. } => ErrorCode::UnknownLeaderEpoch,
+            Self::UnknownLeaderEpoch { .. } | Self::UnknownBrokerEpoch { .. } => ErrorCode::UnknownLeaderEpoch,
             // The follower reacts to both in the same way: it waits for newer metadata.
             Self::NotReplica { .. } => ErrorCode::NotLeader,
             Self::StaleBrokerEpoch { .. } => ErrorCode::StaleBrokerEpoch,

@@ -55,27 +55,19 @@ pub fn last_epoch(epochs: &EpochHistory, log: LogOffsets) -> LeaderEpoch {
     epochs.epoch_at(Offset::new(log.end.get() - 1)).unwrap_or(LeaderEpoch::NONE)
 }
 
-/// Fails if the follower's log is empty, and starts after records that only the leader's log has. The follower then
-/// begins again at the leader's start. `tier_end` is the end of the records in the bucket, if there are any.
+/// Returns whether the follower's log is empty, and starts after records that only the leader's log has. `tier_end` is
+/// the end of the records in the bucket, if there are any.
 ///
 /// An empty log has no leader epoch that shows which records it has deleted. After an unclean election they may be
-/// other ones than the leader has at these offsets. Do not call this for a replica that has been in the ISR since: it
-/// has deleted the leader's records, and may have to lead, so it must keep its end.
+/// other ones than the leader has at these offsets, so the follower begins again at the leader's start. Only a replica
+/// that may have to lead, and lacks nothing that is committed, keeps its end.
 ///
 /// **Example**: delete-records empties the log of broker 2 at offset 100. Broker 1, whose log ends at 60, wins an
 /// unclean election, and appends up to 120. If broker 2 continued at 100 and led later, the new records 60 to 99 would
 /// be deleted.
-pub(crate) fn check_start_of_empty_log(
-    fetch: &FollowerFetch,
-    log: LogOffsets,
-    tier_end: Option<Offset>,
-) -> Result<(), FetchError> {
-    let FollowerFetch { follower, fetch_offset: asked, last_fetched_epoch, .. } = *fetch;
+pub(crate) fn skips_records(fetch: &FollowerFetch, log: LogOffsets, tier_end: Option<Offset>) -> bool {
     let start_max = tier_end.map_or(log.start, |end| end.max(log.start));
-    if last_fetched_epoch == LeaderEpoch::NONE && asked > start_max {
-        return Err(FetchError::OffsetOutOfRange { follower, asked, start: log.start, end: log.end });
-    }
-    Ok(())
+    fetch.last_fetched_epoch == LeaderEpoch::NONE && fetch.fetch_offset > start_max
 }
 
 /// Compares the follower's log with the leader's by leader epoch (KIP-595). Returns `None` if the follower's log is a

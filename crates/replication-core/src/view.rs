@@ -20,7 +20,7 @@ pub struct PartitionView {
     /// Replicas whose brokers run without the data directory that had their log. They fetch into a new log, but the old
     /// one returns if the disk is mounted again.
     pub missing: Vec<BrokerId>,
-    /// Replicas that have not been in the ISR since an unclean election chose another log.
+    /// Replicas whose logs may be from before an unclean election.
     pub possibly_diverged: Vec<BrokerId>,
     pub leader: Option<BrokerId>,
     pub leader_epoch: LeaderEpoch,

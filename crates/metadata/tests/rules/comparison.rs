@@ -197,6 +197,37 @@ fn a_longer_log_outside_the_candidates_wins_only_uncleanly_and_without_deleted_r
     }
 }
 
+/// Broker 1 wins by the timeout with an emptied log, and crashes again. Broker 2 returns with the deleted records.
+#[test]
+fn a_candidate_brings_deleted_records_back_only_if_it_has_later_ones() {
+    for (end_of_2, winner) in [(50, 1), (51, 2)] {
+        let mut cluster = after_crash(&[REPLICATED], 1);
+        cluster.report_log(1, -1, 50..50, 50);
+        assert_eq!(outcome(&mut cluster), AfterTimeout);
+        cluster.fence(1);
+        (1..=2).for_each(|id| cluster.restart_unclean(id));
+        cluster.report_log(1, -1, 50..50, 50);
+        cluster.report_log(2, 0, 0..end_of_2, 50);
+        assert_eq!(cluster.leader(), Some(winner), "broker 2 ends at {end_of_2}");
+    }
+}
+
+/// Broker 1 wins by the timeout with 40 records, and loads 60 more from a backup. They keep their old leader epoch.
+#[test]
+fn a_log_that_has_grown_in_an_old_epoch_since_an_unclean_election_still_wins_cleanly() {
+    let mut cluster = after_crash(&[], 1);
+    cluster.report_end(1, 0, 40);
+    assert_eq!(outcome(&mut cluster), AfterTimeout);
+    let unclean = cluster.partition().unclean.clone();
+    cluster.restart_unclean(2);
+    cluster.set_isr(&[1, 2]);
+    (1..=2).for_each(|id| cluster.fence(id));
+    (1..=2).for_each(|id| cluster.restart_unclean(id));
+    cluster.report_log(1, 0, 0..30, 30);
+    cluster.report_log(2, 0, 0..100, 100);
+    assert_eq!((cluster.leader(), &cluster.partition().unclean), (Some(2), &unclean));
+}
+
 /// Broker 1 leads in epochs 0 and 2, and broker 2 in between.
 #[test]
 fn a_log_that_ends_in_an_abandoned_epoch_loses_against_an_older_one() {
@@ -219,7 +250,7 @@ fn a_log_that_ends_in_an_abandoned_epoch_loses_against_an_older_one() {
 }
 
 #[test]
-fn an_unclean_election_forgets_the_abandoned_epochs() {
+fn the_election_of_a_log_with_an_abandoned_epoch_forgets_the_abandoned_epochs() {
     let mut cluster = Cluster::after_outage(&[]);
     cluster.unfence(1);
     cluster.propose(AlterPartition { inherited_epoch: Some(LeaderEpoch::FIRST), ..cluster.proposal(&[1]) }).unwrap();

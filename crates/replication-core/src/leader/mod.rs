@@ -27,7 +27,7 @@ pub use isr::{IsrMember, Proposal, ProposalOutcome, isr_error_outcome};
 pub use progress::ReplicaProgress;
 
 use crate::error::FetchError;
-use crate::fetch::{FetchOutcome, FollowerFetch, check_start_of_empty_log, find_divergence};
+use crate::fetch::{FetchOutcome, FollowerFetch, find_divergence, skips_records};
 use crate::view::{LogOffsets, PartitionView};
 use isr::IsrProposals;
 use progress::FollowerProgress;
@@ -183,8 +183,18 @@ impl Leader {
                 reach::mark(Mark::FetchFromEarlierRun);
                 return Err(FetchError::StaleBrokerEpoch { follower, asked: fetch.broker_epoch, current: newest });
             }
-            if leader.view.possibly_diverged.contains(&follower) {
-                check_start_of_empty_log(fetch, leader.log, leader.tier.as_ref().map(|tier| tier.end))?;
+            let tier_end = leader.tier.as_ref().map(|tier| tier.end);
+            // Only a run's first acknowledgement can be rejected, because the ISR may come to depend on it.
+            let is_first = progress.broker_epoch() != fetch.broker_epoch;
+            if is_first && leader.view.unclean_epoch.is_some() && skips_records(fetch, leader.log, tier_end) {
+                // The view says which disk a run has only once that run is unfenced.
+                if leader.alive.get(&follower) != Some(&fetch.broker_epoch) {
+                    return Err(FetchError::UnknownBrokerEpoch { follower, asked: fetch.broker_epoch });
+                }
+                if leader.view.possibly_diverged.contains(&follower) || fetch.fetch_offset < leader.high_watermark {
+                    let LogOffsets { start, end, .. } = leader.log;
+                    return Err(FetchError::OffsetOutOfRange { follower, asked: fetch.fetch_offset, start, end });
+                }
             }
             if let Some(diverging) = find_divergence(fetch, epochs, leader.log)? {
                 return Ok(FetchOutcome { diverging: Some(diverging), effects: Effects::default() });

@@ -131,21 +131,40 @@ fn a_replica_joins_only_once_it_has_synced_what_it_copied() {
 
 #[test]
 fn after_an_unclean_election_an_empty_log_does_not_start_after_records_that_only_the_leader_has() {
-    let mut test = TestLeader::replicated(&[1], 1);
-    let _ = test.on_view(&PartitionView { possibly_diverged: vec![b(3)], ..view(&[1], 8) }, &[1, 2, 3]);
+    let view = |diverged: &[u32], epoch| PartitionView {
+        possibly_diverged: diverged.iter().copied().map(b).collect(),
+        unclean_epoch: Some(LeaderEpoch::new(5)),
+        ..view(&[1], epoch)
+    };
+    let new_leader = || {
+        let mut test = TestLeader::replicated(&[1], 1);
+        let _ = test.on_view(&view(&[3], 8), &[1, 2, 3]);
+        test
+    };
     let empty = |follower, at| FollowerFetch {
         last_fetched_epoch: LeaderEpoch::NONE,
         log_start_offset: o(at),
         ..TestLeader::fetch_at(follower, at, at)
     };
-    let out_of_range = |at| FetchError::OffsetOutOfRange { follower: b(3), asked: o(at), start: o(0), end: o(100) };
-    assert_eq!(test.try_fetch(&empty(3, 70)), Err(out_of_range(70)));
+    let out_of_range =
+        |id, at| FetchError::OffsetOutOfRange { follower: b(id), asked: o(at), start: o(0), end: o(100) };
+    let mut test = new_leader();
+    assert_eq!(test.try_fetch(&empty(3, 100)), Err(out_of_range(3, 100)));
     assert!(test.try_fetch(&empty(3, 0)).is_ok());
-    assert!(test.try_fetch(&empty(2, 70)).is_ok(), "broker 2 has deleted the leader's records");
-    let matching = FollowerFetch { log_start_offset: o(70), ..TestLeader::fetch_at(3, 80, 80) };
-    assert!(test.try_fetch(&matching).is_ok(), "its last epoch shows that broker 3 has the leader's history");
 
+    assert_eq!(test.try_fetch(&empty(2, 70)), Err(out_of_range(2, 70)), "broker 2 lacks committed records");
+    assert!(test.try_fetch(&empty(2, 100)).is_ok(), "broker 2 has deleted the leader's records");
+    let _ = test.on_view(&view(&[2, 3], 9), &[1, 2, 3]);
+    assert!(test.try_fetch(&empty(2, 100)).is_ok(), "broker 2 may be joining the ISR with this log");
+    let restarted = FollowerFetch { broker_epoch: BrokerEpoch::new(20), ..empty(2, 100) };
+    let unknown = FetchError::UnknownBrokerEpoch { follower: b(2), asked: restarted.broker_epoch };
+    assert_eq!(test.try_fetch(&restarted), Err(unknown), "broker 2 may have another disk now");
+
+    let matching = FollowerFetch { log_start_offset: o(70), ..TestLeader::fetch_at(3, 80, 80) };
+    assert!(new_leader().try_fetch(&matching).is_ok(), "its last epoch shows that broker 3 has the leader's history");
+
+    let mut test = new_leader();
     test.leader.set_tier(Some(o(0)..o(70)));
+    assert_eq!(test.try_fetch(&empty(3, 71)), Err(out_of_range(3, 71)));
     assert!(test.try_fetch(&empty(3, 70)).is_ok());
-    assert_eq!(test.try_fetch(&empty(3, 71)), Err(out_of_range(71)));
 }

@@ -4,7 +4,6 @@ use highwater_types::UncleanElection;
 
 use crate::broker::DataDir;
 use crate::coverage::State;
-use crate::log::Log;
 use crate::steps::DiskFault;
 use crate::world::World;
 
@@ -129,13 +128,6 @@ impl World {
     }
 
     fn replace_dir(&mut self, at: usize, dir: DataDir) -> DataDir {
-        // An emptied log has no leader epoch. If it is from before an unclean election, and the replica has been in
-        // sync since, then nothing shows that its start offset belongs to another history.
-        let is_trusted = !self.controller.newest().state().condition(self.brokers[at].id).may_diverge;
-        let is_emptied = |log: &Log| log.records().is_empty() && log.start() > 0;
-        if is_trusted && dir.log.as_ref().is_some_and(|log| is_emptied(log) && log.matched_in < self.committed.since) {
-            self.excuses.take_records_silently(at, 0);
-        }
         self.brokers[at].mounts += 1;
         std::mem::replace(&mut self.brokers[at].dir, dir)
     }

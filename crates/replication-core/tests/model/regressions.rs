@@ -213,3 +213,40 @@ fn a_candidate_that_has_missed_a_deletion_wins_against_a_bad_disk() {
         assert_passes(&setup(2, 2, Durability::Replicated), &steps, State::UncleanElection, 2);
     }
 }
+
+/// Broker 1 commits its record of epoch 0 in epoch 2, and later wins an unclean election against a snapshot of broker 2
+/// that has a record of epoch 1. It must win the next election too.
+#[test]
+fn an_epoch_stays_abandoned_after_an_unclean_election() {
+    let mut steps = vec![append(1), Step::Failover { broker: 1, count: 1 }, Step::Backup(1), Step::Elect(0)];
+    steps.extend([Step::Calm { rounds: 6 }, Step::CrashAll { last: 1 }]);
+    steps.push(Step::Disk { brokers: 0b10, fault: DiskFault::PutBackBackup, restart: true });
+    steps.extend([Step::Start { choice: 0, ready: true }, hear_metadata(0), Step::Heartbeat(0), hear_metadata(1)]);
+    steps.extend([Step::Heartbeat(1), Step::Crash(0), Step::Fence(0), Step::Recover]);
+    assert_passes(&setup(2, 2, Durability::Replicated), &steps, State::UncleanElection, 2);
+}
+
+/// A snapshot of broker 2 ends at offset 3, and some or all of its records are deleted. Broker 3 then wins an unclean
+/// election with an empty log, and all replicas commit other records. The snapshot returns later, and must not count.
+#[test]
+fn a_snapshot_from_before_an_unclean_election_does_not_replace_newer_records() {
+    let restore = Step::Disk { brokers: 0b10, fault: DiskFault::PutBackBackup, restart: true };
+    let crash = Step::CrashAll { last: 1 };
+    let surroundings = [&[][..], &[Step::Fence(0)], &[crash], &[Step::Crash(1), Step::Recover, crash]];
+    for (sixteenths, new_records) in [0, 11, 16].into_iter().flat_map(|part| [1, 3, 4].map(|new| (part, new))) {
+        for (case, before_restore) in surroundings.into_iter().enumerate() {
+            // The known exception: an emptied log has no epoch that gives it away, and broker 2 is a candidate.
+            if sixteenths == 16 && (case == 2 || (case == 1 && new_records == 3)) {
+                continue;
+            }
+            let mut steps = vec![Step::Fence(2), hear_metadata(0), append(3), Step::Sync { broker: 0, sixteenths: 16 }];
+            steps.extend([Step::Exchange(1), Step::Exchange(1), Step::DeleteRecords { choice: 0, sixteenths }]);
+            steps.extend([Step::Exchange(1), Step::Checkpoint(1), Step::Backup(1), Step::Fence(1), Step::Fence(0)]);
+            steps.extend([Step::Heartbeat(2), Step::ElectUncleanly, hear_metadata(2), Step::Heartbeat(2)]);
+            steps.extend([Step::Recover, append(new_records), Step::Recover]);
+            steps.extend(before_restore);
+            steps.extend([restore, Step::Recover]);
+            assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LossExcused, 1);
+        }
+    }
+}
