@@ -20,8 +20,8 @@ pub enum FetchError {
     #[error("broker {follower} fetched in broker epoch {asked}, and has restarted since: its epoch is {current} now")]
     StaleBrokerEpoch { follower: BrokerId, asked: BrokerEpoch, current: BrokerEpoch },
     #[error(
-        "broker {follower} fetched in broker epoch {asked}, in which it is not unfenced according to the leader's \
-         metadata, so fetch again"
+        "broker {follower} fetched in broker epoch {asked}, and the leader's metadata does not show that run as \
+         active, so fetch again"
     )]
     UnknownBrokerEpoch { follower: BrokerId, asked: BrokerEpoch },
     /// The follower's log has nothing in common with what the leader still has. The follower has to begin a new log at

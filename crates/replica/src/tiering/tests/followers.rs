@@ -9,7 +9,6 @@ use super::*;
 async fn add_possibly_diverged_replica(replicas: &mut TestReplicas, tp: TopicPartition) {
     let change = |state: &mut PartitionState| {
         state.replicas.push(broker(2));
-        state.update_condition(broker(2), |condition| condition.may_diverge = true);
         let chosen = ReplicaLogEnd {
             broker: broker(ME),
             last_epoch: LeaderEpoch::NONE,
