@@ -17,6 +17,7 @@ mod table;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, Durability, LeaderEpoch, Offset, TopicConfig, UncleanElection};
 
+use crate::local_log::LogExtent;
 use crate::partition_state::{PartitionState, ReplicaLogEnd, UncleanReport};
 use crate::replica_condition::Availability;
 use table::{Evidence, Reported, Situation, Verdict};
@@ -215,14 +216,11 @@ impl PartitionState {
     /// A log with records that the last unclean election may have discarded can be from a snapshot. It still competes
     /// by its epoch and end, because a leader may have got those records from a bucket.
     fn trusted_log_ends(&self) -> impl Iterator<Item = &ReplicaLogEnd> {
-        let may_be_discarded = |end: &ReplicaLogEnd| {
-            self.unclean.as_ref().is_some_and(|unclean| {
-                end.last_epoch != LeaderEpoch::NONE
-                    && end.last_epoch < unclean.leader_epoch
-                    && end.log_end_offset > unclean.chosen.log_end_offset
-            })
-        };
-        self.log_ends.iter().filter(move |end| self.has_current_history(end.broker) && !may_be_discarded(end))
+        self.log_ends.iter().filter(|end| {
+            let epoch = end.last_epoch;
+            let log = LogExtent { latest_epoch: epoch, last_record_epoch: epoch, end: Some(end.log_end_offset) };
+            self.has_current_history(end.broker) && !self.may_have_discarded(log)
+        })
     }
 
     /// Returns the offset below which the reported logs prove that records were committed.

@@ -187,6 +187,9 @@ impl PartitionState {
     /// has accepted the loss of its records. It must be quarantined, because a follower would truncate it.
     ///
     /// Either the election timed out, or the replica has been in sync since and the log is from an older disk.
+    ///
+    /// Ask only before the log follows in the current leader epoch. After that it can have records of old epochs from
+    /// its leader, and the leader may be adding it to the ISR.
     pub fn outranks_elected_log(&self, broker: BrokerId, created_in: LeaderEpoch, log: LogExtent) -> bool {
         let Some(UncleanReport { leader_epoch, chosen, not_heard, timed_out, .. }) = &self.unclean else {
             return false;
@@ -205,7 +208,7 @@ impl PartitionState {
     ///
     /// Only the last election is known. It discarded nothing if it chose a log that continues `log` in the same leader
     /// epoch. A log of a later epoch proves nothing, because an earlier unclean election may have begun that epoch.
-    fn may_have_discarded(&self, log: LogExtent) -> bool {
+    pub(crate) fn may_have_discarded(&self, log: LogExtent) -> bool {
         let Some(UncleanReport { leader_epoch, chosen, .. }) = &self.unclean else { return false };
         let is_prefix = log.end.is_some_and(|end| {
             log.last_record_epoch == LeaderEpoch::NONE

@@ -341,6 +341,26 @@ fn the_winner_deletes_the_records_that_another_candidate_has_deleted() {
     assert_eq!(cluster.partition().compared_start, None);
 }
 
+/// Broker 1 wins by the timeout with 40 records of epoch 1. After another crash, broker 2 has deleted five records. If
+/// its log ends in epoch 0, it is a snapshot from before the election, and those were other records.
+#[test]
+fn the_winner_deletes_no_records_for_a_log_of_another_history() {
+    for (last_epoch_of_2, end_of_2, start) in [(0, 30, None), (1, 41, None), (1, 30, Some(5)), (1, 40, Some(5))] {
+        let mut cluster = after_crash(&[], 1);
+        cluster.report_end(1, 1, 40);
+        assert_eq!(outcome(&mut cluster), AfterTimeout);
+        let unclean_epoch = cluster.partition().leader_epoch.get();
+        cluster.restart_unclean(2);
+        cluster.set_isr(&[1, 2]);
+        (1..=2).for_each(|id| cluster.fence(id));
+        (1..=2).for_each(|id| cluster.restart_unclean(id));
+        cluster.report_log(1, unclean_epoch, 0..50, 40);
+        cluster.report_log(2, last_epoch_of_2, 5..end_of_2, end_of_2);
+        let elected = (cluster.leader(), cluster.partition().compared_start);
+        assert_eq!(elected, (Some(1), start.map(Offset::new)), "epoch {last_epoch_of_2}, end {end_of_2}");
+    }
+}
+
 #[test]
 fn an_intact_log_waits_for_an_unopened_one_but_not_for_an_unreadable_one() {
     for (availability, expected) in [(Availability::Unopened, AfterTimeout), (Availability::Unreadable, Clean)] {

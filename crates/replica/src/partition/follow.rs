@@ -146,6 +146,10 @@ impl Partition {
         self.lock().role.leader().is_some_and(|leader| leader.view().replicas.contains(&broker))
     }
 
+    pub(crate) fn follows_in(&self, epoch: LeaderEpoch) -> bool {
+        self.lock().role.follower().is_some_and(|follower| follower.view().leader_epoch == epoch)
+    }
+
     /// Returns the leader, and the fetch to send to it. `None` if this broker does not follow anybody.
     pub fn follower_fetch(&self, broker_epoch: BrokerEpoch) -> Option<(BrokerId, FollowerFetch)> {
         let state = self.lock();
@@ -325,7 +329,7 @@ impl LockedState {
 
 #[cfg(test)]
 mod tests {
-    use highwater_metadata::{Availability, PartitionState, Record};
+    use highwater_metadata::{Availability, PartitionState, Record, ReplicaLogEnd, UncleanReport};
     use highwater_record::{filler, split, stamp};
     use highwater_types::TopicPartition;
 
@@ -431,6 +435,30 @@ mod tests {
         assert!(test.partition(tp).on_leader_response(&response, &[], &[]).is_err());
         let reports = test.partitions.replica_reports(&test.partitions.faults());
         assert_eq!((test.log_end(tp), reports[&tp].availability), (2, Availability::Unrepairable));
+    }
+
+    /// The leader has won by the timeout with an empty log, and has loaded records of an old epoch from a backup since.
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_keeps_the_log_with_which_it_may_be_joining_the_isr() {
+        let mut test = TestReplicas::start().await;
+        let tp = partition_of(test.create_topic(1, &[2, 3, ME], &[]).await, 0);
+        let chosen = ReplicaLogEnd {
+            broker: broker(3),
+            last_epoch: LeaderEpoch::NONE,
+            log_start_offset: Offset::ZERO,
+            high_watermark: Offset::ZERO,
+            log_end_offset: Offset::ZERO,
+        };
+        let elect = |state: &mut PartitionState| {
+            let leader_epoch = state.leader_epoch.next();
+            let not_heard = vec![broker(2)];
+            state.unclean = Some(UncleanReport { leader_epoch, chosen, others: vec![], not_heard, timed_out: true });
+            (state.leader, state.isr) = (Some(broker(3)), vec![broker(3)]);
+        };
+        test.change(tp, elect).await;
+        assert_eq!(send(&test, tp, Some("loaded"), 1), 1);
+        test.change(tp, |state| state.isr.push(broker(2))).await;
+        assert_eq!(test.log_end(tp), 1);
     }
 
     #[tokio::test(start_paused = true)]

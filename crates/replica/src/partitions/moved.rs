@@ -90,9 +90,10 @@ impl Partitions {
             return false;
         }
         // The extent needs the partition's lock, and few partitions have had an unclean election.
-        let is_outdated = state.predates_replica(me, origin.leader_epoch)
-            || (state.unclean.is_some() && state.outranks_elected_log(me, origin.leader_epoch, partition.extent()));
-        is_outdated && partition.violation().is_none()
+        let outranks = state.unclean.is_some()
+            && !partition.follows_in(state.leader_epoch)
+            && state.outranks_elected_log(me, origin.leader_epoch, partition.extent());
+        (state.predates_replica(me, origin.leader_epoch) || outranks) && partition.violation().is_none()
     }
 
     /// Opens or creates the log of a replica. An outdated log is quarantined: its directory is only there because the

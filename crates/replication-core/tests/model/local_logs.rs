@@ -13,6 +13,7 @@ use crate::broker::{Broker, Process};
 use crate::controller::Metadata;
 use crate::coverage::State;
 use crate::log::{Log, offset};
+use crate::roles::Role;
 
 /// A log that is no longer in the partition's directory.
 #[derive(Debug)]
@@ -100,9 +101,10 @@ impl Broker {
     fn must_begin_empty(&self, metadata: &Metadata) -> bool {
         let Some(log) = &self.dir.log else { return false };
         let state = metadata.state();
+        let follows = matches!(self.role(), Role::Follower(role) if role.view().leader_epoch == state.leader_epoch);
         state.leader.is_some_and(|leader| leader != self.id)
             && (state.predates_replica(self.id, log.created_in_epoch)
-                || state.outranks_elected_log(self.id, log.created_in_epoch, log.extent()))
+                || (!follows && state.outranks_elected_log(self.id, log.created_in_epoch, log.extent())))
     }
 
     /// Ends the role, and closes the log.

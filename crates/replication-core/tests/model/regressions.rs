@@ -233,12 +233,8 @@ fn a_snapshot_from_before_an_unclean_election_does_not_replace_newer_records() {
     let restore = Step::Disk { brokers: 0b10, fault: DiskFault::PutBackBackup, restart: true };
     let crash = Step::CrashAll { last: 1 };
     let surroundings = [&[][..], &[Step::Fence(0)], &[crash], &[Step::Crash(1), Step::Recover, crash]];
-    for (sixteenths, new_records) in [0, 11, 16].into_iter().flat_map(|part| [1, 3, 4].map(|new| (part, new))) {
+    for (sixteenths, new_records) in [0, 11, 16].into_iter().flat_map(|part| [0, 1, 3, 4].map(|new| (part, new))) {
         for (case, before_restore) in surroundings.into_iter().enumerate() {
-            // The known exception: an emptied log has no epoch that gives it away, and broker 2 is a candidate.
-            if sixteenths == 16 && (case == 2 || (case == 1 && new_records == 3)) {
-                continue;
-            }
             let mut steps = vec![Step::Fence(2), hear_metadata(0), append(3), Step::Sync { broker: 0, sixteenths: 16 }];
             steps.extend([Step::Exchange(1), Step::Exchange(1), Step::DeleteRecords { choice: 0, sixteenths }]);
             steps.extend([Step::Exchange(1), Step::Checkpoint(1), Step::Backup(1), Step::Fence(1), Step::Fence(0)]);
@@ -246,7 +242,14 @@ fn a_snapshot_from_before_an_unclean_election_does_not_replace_newer_records() {
             steps.extend([Step::Recover, append(new_records), Step::Recover]);
             steps.extend(before_restore);
             steps.extend([restore, Step::Recover]);
-            assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LossExcused, 1);
+            let setup = setup(3, 2, Durability::Sync);
+            // The counterexample for the row in `exceptions.md`: an emptied log has no epoch that gives it away, and
+            // broker 2 is a candidate.
+            if sixteenths == 16 && matches!((case, new_records), (1, 3) | (2, 1..)) {
+                assert!(crate::run(&setup, &steps, |_, _| {}).is_err(), "the known exception is gone");
+            } else {
+                assert_passes(&setup, &steps, State::LossExcused, 1);
+            }
         }
     }
 }
