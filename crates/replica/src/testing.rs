@@ -33,6 +33,8 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 /// The id of the broker under test.
 pub const ME: u32 = 1;
+/// Linux's error number for a process without free file descriptors.
+pub const EMFILE: i32 = 24;
 /// The leader epoch in which mirrored topics begin.
 pub const MIRROR_EPOCH: LeaderEpoch = LeaderEpoch::new(1 << 20);
 

@@ -146,10 +146,6 @@ impl Partition {
         self.lock().role.leader().is_some_and(|leader| leader.view().replicas.contains(&broker))
     }
 
-    pub(crate) fn follows_in(&self, epoch: LeaderEpoch) -> bool {
-        self.lock().role.follower().is_some_and(|follower| follower.view().leader_epoch == epoch)
-    }
-
     /// Returns the leader, and the fetch to send to it. `None` if this broker does not follow anybody.
     pub fn follower_fetch(&self, broker_epoch: BrokerEpoch) -> Option<(BrokerId, FollowerFetch)> {
         let state = self.lock();
@@ -329,12 +325,15 @@ impl LockedState {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use highwater_metadata::{Availability, PartitionState, Record, ReplicaLogEnd, UncleanReport};
     use highwater_record::{filler, split, stamp};
+    use highwater_storage::Flushable;
     use highwater_types::TopicPartition;
 
     use super::*;
-    use crate::testing::{ME, TestReplicas, batch, broker, partition_of, settings};
+    use crate::testing::{EMFILE, ME, TestReplicas, batch, broker, partition_of, settings};
 
     /// Returns a replica outside the ISR that has got offsets 0 and 1 from broker 2, with this high watermark.
     async fn begin_copy(high_watermark: i64) -> (TestReplicas, TopicPartition) {
@@ -459,6 +458,14 @@ mod tests {
         assert_eq!(send(&test, tp, Some("loaded"), 1), 1);
         test.change(tp, |state| state.isr.push(broker(2))).await;
         assert_eq!(test.log_end(tp), 1);
+
+        let failed = test.partition(tp);
+        assert_eq!(send(&test, tp, Some("unsynced"), 1), 2);
+        let job = failed.begin_sync().unwrap();
+        failed.finish_sync(job, Err(std::io::Error::from_raw_os_error(EMFILE)));
+        test.partitions.reopen().await;
+        assert!(!Arc::ptr_eq(&failed, &test.partition(tp)));
+        assert_eq!(test.log_end(tp), 2, "the replica has lost its role, but not its log");
     }
 
     #[tokio::test(start_paused = true)]

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use highwater_metadata::{LogPresence, RetiredLog};
 use highwater_storage::LogOrigin;
-use highwater_types::{TopicPartition, invariant};
+use highwater_types::{LeaderEpoch, TopicPartition, invariant};
 
 use super::copies::FoundAtStart;
 use super::moved::ReplacedLog;
@@ -70,6 +70,9 @@ pub(super) struct LocalReplica {
     pub(super) presence: LogPresence,
     /// The log may lack records that it has acknowledged, and the controllers may still count it as a full copy.
     pub(super) is_possibly_truncated: bool,
+    /// The leader epoch in which the log was compared with the winner of an unclean election, and may continue. That
+    /// holds for the whole epoch, also if the log is moved or reopened: the leader may be adding it to the ISR.
+    pub(super) continued_in: Option<LeaderEpoch>,
     /// A move between data directories has failed halfway, so either may have the log that counts. No log may be
     /// opened. The next start of the broker keeps the one that was moved, and would delete a newer one.
     pub(super) is_undecided: bool,

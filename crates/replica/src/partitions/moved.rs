@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_metadata::{ClusterImage, Fate, LeaderCopy, RetiredLog, Retirement};
+use highwater_metadata::{ClusterImage, Fate, LeaderCopy, PartitionState, RetiredLog, Retirement};
 use highwater_storage::{DataDir, DataDirError};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TopicPartition};
@@ -89,11 +89,25 @@ impl Partitions {
         if state.leader.is_none_or(|leader| leader == me) {
             return false;
         }
+        let is_outdated = state.predates_replica(me, origin.leader_epoch)
+            || self.outranks_elected_log(partition, state, origin.leader_epoch);
+        is_outdated && partition.violation().is_none()
+    }
+
+    /// Asks [`PartitionState::outranks_elected_log`], unless the log has passed that check in this leader epoch.
+    fn outranks_elected_log(&self, partition: &Partition, state: &PartitionState, created_in: LeaderEpoch) -> bool {
+        let tp = partition.tp();
+        let epoch = Some(state.leader_epoch);
         // The extent needs the partition's lock, and few partitions have had an unclean election.
-        let outranks = state.unclean.is_some()
-            && !partition.follows_in(state.leader_epoch)
-            && state.outranks_elected_log(me, origin.leader_epoch, partition.extent());
-        (state.predates_replica(me, origin.leader_epoch) || outranks) && partition.violation().is_none()
+        if state.unclean.is_none() || self.read_local(tp, |replica| replica.continued_in == epoch) {
+            return false;
+        }
+        let extent = partition.extent();
+        let outranks = state.outranks_elected_log(self.context.me, created_in, extent);
+        if !outranks && extent.end.is_some() {
+            self.update_local(tp, |replica| replica.continued_in = epoch);
+        }
+        outranks
     }
 
     /// Opens or creates the log of a replica. An outdated log is quarantined: its directory is only there because the
@@ -248,7 +262,7 @@ async fn try_remove_directory(partition: &Partition, disposal: Disposal) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use highwater_metadata::{PartitionLogEnd, PartitionState, ReplicaLogEnd, UncleanReport};
+    use highwater_metadata::{PartitionLogEnd, ReplicaLogEnd, UncleanReport};
 
     use super::*;
     use crate::partition::Acks;

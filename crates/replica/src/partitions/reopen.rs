@@ -86,10 +86,7 @@ mod tests {
     use highwater_storage::Flushable;
 
     use crate::partition::Acks;
-    use crate::testing::{ME, TestReplicas, batch, partition_of};
-
-    /// Linux's error number for a process without free file descriptors.
-    const EMFILE: i32 = 24;
+    use crate::testing::{EMFILE, ME, TestReplicas, batch, partition_of};
 
     #[tokio::test]
     async fn a_log_that_failed_for_lack_of_file_descriptors_is_opened_again() {
