@@ -144,10 +144,11 @@ impl Excuses {
 
     /// Returns whether the faults may have left no replica that certainly has all committed records. A forced
     /// election leaves a single copy, which one fault can take. That copy may also be on an empty mount point, and is
-    /// hidden once the disk is mounted again.
+    /// hidden once the disk is mounted again. Restored metadata may have forgotten such an election.
     pub fn allow_operator(&self) -> bool {
         let hit = self.taken_from.iter().flatten().count();
-        hit >= self.copies || (self.is_election_forced && (hit > 0 || self.has_hidden_mount_point))
+        let may_be_hidden = self.has_hidden_mount_point && (self.is_election_forced || self.is_metadata_restored);
+        hit >= self.copies || (self.is_election_forced && hit > 0) || may_be_hidden
     }
 
     pub fn allow_unclean_election(&self) -> bool {

@@ -253,3 +253,13 @@ fn a_snapshot_from_before_an_unclean_election_does_not_replace_newer_records() {
         }
     }
 }
+
+/// The only replica runs once on an empty mount point, and the metadata is restored from that time. The forgotten
+/// history may have written to the mount point, so only an operator can elect the log on the broker's own disk.
+#[test]
+fn restored_metadata_waits_for_the_mount_point_of_a_brokers_last_run() {
+    let toggle = |restart| Step::Disk { brokers: 0b1, fault: DiskFault::ToggleMount, restart };
+    let mut steps = vec![Step::Move { brokers: 0b1 }, Step::Recover, toggle(true), Step::Fence(1), toggle(false)];
+    steps.extend([Step::RestoreMetadata { back: 1, broker: 1 }, Step::Recover]);
+    assert_passes(&setup(2, 1, Durability::Sync), &steps, State::OperatorNeeded, 1);
+}
