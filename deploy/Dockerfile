@@ -6,7 +6,7 @@
 #   docker build -f deploy/Dockerfile --target symbols --output target .
 # The health check has many retries and no start period, because Docker checks only every 5 s during that period.
 
-ARG RUST_IMAGE=rust:1.95-slim-bookworm
+ARG RUST_IMAGE=rust:1.100-slim-bookworm
 
 # First, so that builders which go through the stages in order need no registry for it.
 FROM scratch AS prebuilt

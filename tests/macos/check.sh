@@ -10,7 +10,7 @@ mkdir -p "$work"
 if [ ! -d "$(rustc --print target-libdir --target $triple)" ]; then
   # A standard library works only with the compiler that built it, so both come from conda-forge. The version must not
   # be older than `rust-version` in Cargo.toml.
-  version=1.96.0
+  version=1.100.1
   toolchain=$work/rust-$version
   if [ ! -x "$toolchain/bin/cargo" ]; then
     if ! command -v micromamba >/dev/null; then

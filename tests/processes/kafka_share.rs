@@ -5,11 +5,9 @@ mod sessions;
 
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
 use highwater_client::BrokerId;
 use kafka_protocol::error::ResponseError::{self, *};
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::{Decodable, Request};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
@@ -104,21 +102,6 @@ async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
     timeout(SOON, repeated).await.expect("a result in time")
 }
 
-/// Sends a request in the version after the last one of the `kafka-protocol` crate. Its body has `new_fields` at
-/// `position`. Returns the body of the response.
-async fn call_newer<R: Request>(kafka: &mut Kafka, request: &R, position: usize, new_fields: &[u8]) -> Bytes {
-    let version = R::VERSIONS.max;
-    let old = kafka.encode(version, request);
-    let position = old.len() - request.compute_size(version).expect("a request") + position;
-    let mut frame = [&old[..position], new_fields, &old[position..]].concat();
-    let length = u32::try_from(frame.len() - 4).expect("the frame is small");
-    frame[..4].copy_from_slice(&length.to_be_bytes());
-    frame[6..8].copy_from_slice(&(version + 1).to_be_bytes());
-    kafka.send_bytes(&frame).await.expect("the frame is sent");
-    // The header has the correlation id, and no tagged fields.
-    kafka.read_frame().await.expect("a response").slice(5..)
-}
-
 /// A member of [`GROUP`] with a session at the leader of the first partition.
 struct Member {
     kafka: Kafka,
@@ -171,20 +154,11 @@ impl Member {
         error(response.responses[0].partitions[0].error_code)
     }
 
-    /// The number of bytes up to the end of `ShareSessionEpoch`.
-    fn head_bytes(&self) -> usize {
-        1 + GROUP.len() + 1 + self.id.len() + 4
-    }
-
     /// Renews the lock of one record by ShareAcknowledge 2. Returns the error of the partition.
     async fn renew(&mut self, offset: i64, is_renew_ack: bool) -> Option<ResponseError> {
         let request = self.next_acknowledge(&[(offset, offset, RENEW)]);
-        let position = self.head_bytes();
-        let body = call_newer(&mut self.kafka, &request, position, &[is_renew_ack.into()]).await;
-        // `AcquisitionLockTimeoutMs` follows the throttle time, the error code and a null message.
-        assert_eq!(body.slice(7..).get_i32(), 30_000);
-        let mut as_version_1 = Bytes::from([&body[..7], &body[11..]].concat());
-        let response = ShareAcknowledgeResponse::decode(&mut as_version_1, 1).expect("a response");
+        let response = self.kafka.call(2, &request.with_is_renew_ack(is_renew_ack)).await;
+        assert_eq!(response.acquisition_lock_timeout_ms, 30_000);
         error(response.responses[0].partitions[0].error_code)
     }
 }
@@ -203,12 +177,9 @@ async fn coordinator(fixture: &Fixture, group: &str) -> Kafka {
 
 /// Returns the start offset and the lag of the first partition, by DescribeShareGroupOffsets 1.
 async fn position(coordinator: &mut Kafka) -> (i64, i64) {
-    let body = call_newer(coordinator, &describe_offsets(GROUP, TOPIC, 0), 0, &[]).await;
-    // `Lag` is followed by two errors without messages, and by the tagged fields of four structures.
-    let lag_at = body.len() - 10 - 8;
-    let mut as_version_0 = Bytes::from([&body[..lag_at], &body[lag_at + 8..]].concat());
-    let response = DescribeShareGroupOffsetsResponse::decode(&mut as_version_0, 0).expect("a response");
-    (response.groups[0].topics[0].partitions[0].start_offset, body.slice(lag_at..).get_i64())
+    let response = coordinator.call(1, &describe_offsets(GROUP, TOPIC, 0)).await;
+    let partition = &response.groups[0].topics[0].partitions[0];
+    (partition.start_offset, partition.lag)
 }
 
 /// All checks share one cluster and one group, so their order matters.
@@ -328,10 +299,9 @@ async fn a_rejected_request_does_not_advance_the_session(member: &mut Member) {
         let response = member.kafka.call(1, &acknowledge(GROUP, id, epoch, topic, &[])).await;
         assert_eq!(error(response.error_code), Some(InvalidShareSessionEpoch));
     }
-    // The new fields of version 2 follow five limits. They say that the fetch renews locks, so its limits must be 0.
-    let position = member.head_bytes() + 20;
-    let mut body = call_newer(&mut member.kafka, &fetch(GROUP, id, 1, topic), position, &[0, 1]).await;
-    assert_eq!(error(ShareFetchResponse::decode(&mut body, 1).expect("a response").error_code), Some(InvalidRequest));
+    // A fetch that renews locks must have the limits 0.
+    let response = member.kafka.call(2, &fetch(GROUP, id, 1, topic).with_is_renew_ack(true)).await;
+    assert_eq!(error(response.error_code), Some(InvalidRequest));
     assert_eq!(member.acquire().await, (2, 1));
 }
 

@@ -45,8 +45,7 @@ async fn versions(kafka: &mut Kafka) -> Versions {
 /// Sends an empty request in each version of an API. The response must be a complete response of that version.
 async fn ask_each<R: Request + Default>(kafka: &mut Kafka, versions: &Versions, asked: &mut BTreeSet<i16>) {
     let (first, last) = versions[&R::KEY];
-    // `kafka_share.rs` sends the versions that the `kafka-protocol` crate lacks.
-    for version in first..=last.min(R::VERSIONS.max) {
+    for version in first..=last {
         _ = kafka.call(version, &R::default()).await;
     }
     asked.insert(R::KEY);

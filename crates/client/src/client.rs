@@ -382,7 +382,7 @@ impl ClientInner {
 
     /// Logs a warning if every address has failed, but not before [`UNREACHABLE_WARNING_DELAY`] has passed. Never
     /// returns.
-    async fn warn_if_unreachable(&self) -> std::convert::Infallible {
+    async fn warn_if_unreachable(&self) -> ! {
         tokio::time::sleep(UNREACHABLE_WARNING_DELAY).await;
         self.wait_for_reachability(Option::is_some).await;
         let tried = metadata::watch::describe_failures(&self.bootstrap, &lock(&self.failures));

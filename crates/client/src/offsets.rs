@@ -207,9 +207,8 @@ async fn look_up_at_leader(
         }
         Ok(TimestampedOffset {
             offset: Some(result.offset).filter(|offset| *offset >= 0).map(Offset::new),
-            timestamp: Some(result.timestamp_ms)
-                .filter(|_| matches!(lookup.at, OffsetAt::Timestamp(_) | OffsetAt::MaxTimestamp))
-                .map(TimestampMs::new),
+            timestamp: matches!(lookup.at, OffsetAt::Timestamp(_) | OffsetAt::MaxTimestamp)
+                .then(|| TimestampMs::new(result.timestamp_ms)),
             leader_epoch: LeaderEpoch::new(result.leader_epoch),
             preceding_leader_epoch: result.preceding_leader_epoch.map_or(LeaderEpoch::NONE, LeaderEpoch::new),
         })

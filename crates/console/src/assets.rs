@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The path, the content type and the content.
 const ASSETS: [(&str, &str, &str); 3] = [
@@ -33,7 +33,7 @@ pub fn respond(path: &str) -> Option<Response> {
 }
 
 /// The logo: a wave above two lines, for the high watermark of a log.
-pub fn logo() -> Markup {
+pub fn logo() -> Html {
     html! {
         svg width="20" height="20" viewBox="0 0 20 20" aria-hidden="true" {
             path fill="none" stroke="currentColor" stroke-width="2" stroke-linecap="round"

@@ -1,7 +1,7 @@
 //! The HTML document around the content of each page: its head, the menu and the login.
 
 use axum::response::{IntoResponse, Response};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::assets;
 
@@ -11,7 +11,7 @@ pub struct HtmlPage {
     tab: Option<Tab>,
     title: String,
     is_live: bool,
-    pub main: Markup,
+    pub main: Html,
 }
 
 /// The entries of the menu.
@@ -57,7 +57,7 @@ const TABS: &[(Tab, &str, &str)] = &[
 ];
 
 impl HtmlPage {
-    pub fn new(tab: Option<Tab>, title: impl Into<String>, main: Markup) -> Self {
+    pub fn new(tab: Option<Tab>, title: impl Into<String>, main: Html) -> Self {
         Self { tab, title: title.into(), is_live: false, main }
     }
 
@@ -94,7 +94,7 @@ impl HtmlPage {
         document.into_string()
     }
 
-    fn head(&self, header: &PageHeader) -> Markup {
+    fn head(&self, header: &PageHeader) -> Html {
         html! {
             header.bar {
                 a.brand href="/" { (assets::logo()) "Highwater" }
@@ -145,13 +145,13 @@ mod tests {
     fn the_menu_lists_mirrors_only_if_one_exists() {
         for has_mirrors in [false, true] {
             let header = PageHeader { has_mirrors, ..PageHeader::default() };
-            assert_eq!(HtmlPage::new(None, "t", Markup::default()).render(&header).contains("/mirrors"), has_mirrors);
+            assert_eq!(HtmlPage::new(None, "t", Html::default()).render(&header).contains("/mirrors"), has_mirrors);
         }
     }
 
     #[test]
     fn no_page_has_a_script_or_a_style_of_its_own_or_an_address_outside_of_the_console() {
-        let text = HtmlPage::new(None, "t", Markup::default()).live().render(&PageHeader::default());
+        let text = HtmlPage::new(None, "t", Html::default()).live().render(&PageHeader::default());
         assert_eq!(text.matches("<script").count(), 1);
         assert!(!text.contains("://") && !text.contains("style=") && !text.contains("<style"), "{text}");
         assert!(text.contains("<main id=\"main\" data-live>"), "{text}");

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use highwater_types::units::format_thousands;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::params::Params;
 
@@ -33,7 +33,7 @@ impl Paging {
     }
 
     /// Returns links to the previous and the next page. Returns nothing if the list fits on one page.
-    pub fn links(self, path: &str, params: &Params) -> Markup {
+    pub fn links(self, path: &str, params: &Params) -> Html {
         let rows = self.rows();
         let link = |page: usize| params.link(path, &[("page", &page.to_string())]);
         html! {

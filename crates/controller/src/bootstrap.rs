@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use highwater_types::ControllerId;
 use highwater_types::mutation::{self, Mutation};
-use openraft::error::{InitializeError, RaftError};
+use openraft::errors::{InitializeError, RaftError};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     fn knows(index: Option<u64>, cluster_id: &str) -> Result<LogSummary, String> {
-        let last_log_id = index.map(|index| LogId::new(openraft::CommittedLeaderId::new(1, 1), index));
+        let last_log_id = index.map(|index| crate::raft::log_id(1, 1, index));
         Ok(LogSummary { last_log_id, cluster_id: cluster_id.to_owned() })
     }
 

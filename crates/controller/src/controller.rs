@@ -13,6 +13,7 @@ use highwater_proto::internal::raft_server::RaftServer;
 use highwater_proto::v1::metadata_server::MetadataServer;
 use highwater_types::{ControllerId, HostPort};
 use openraft::ServerState;
+use openraft::rt::WatchReceiver;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::service::InterceptorLayer;
@@ -268,7 +269,7 @@ impl ControllerHandle {
 
     /// Returns the active controller, as far as this one knows.
     pub fn active_controller(&self) -> Option<ControllerId> {
-        self.raft.metrics().borrow().current_leader.map(ControllerId::new)
+        self.raft.metrics().borrow_watched().current_leader.map(ControllerId::new)
     }
 
     /// Returns the cluster image with all records that this controller has applied.
@@ -285,7 +286,7 @@ impl ControllerHandle {
     pub async fn failed(&self) -> String {
         let mut metrics = self.raft.metrics();
         let stopped = "the controller has stopped".to_owned();
-        match metrics.wait_for(|metrics| metrics.running_state.is_err()).await {
+        match metrics.wait_until(|metrics| metrics.running_state.is_err()).await {
             Ok(metrics) => metrics.running_state.as_ref().err().map_or(stopped, ToString::to_string),
             Err(_) => stopped,
         }
@@ -294,7 +295,7 @@ impl ControllerHandle {
     /// Returns where this controller's Raft log stands, for tests and diagnosis.
     pub fn raft_position(&self) -> RaftPosition {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         RaftPosition {
             term: metrics.current_term,
             last_index: metrics.last_log_index.unwrap_or(0),
@@ -325,7 +326,7 @@ impl ControllerHandle {
         {
             active.abort();
         }
-        if self.raft.metrics().borrow().state == ServerState::Leader {
+        if self.raft.metrics().borrow_watched().state == ServerState::Leader {
             // If the hand-over fails, the tasks hold an election after their timeout.
             let _ =
                 tokio::time::timeout(STOP_TIMEOUT, hand_over(self.id.get(), &self.raft, &self.peers, STOP_TIMEOUT / 4))

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use highwater_types::{ControllerId, FormatVersion};
+use openraft::rt::WatchReceiver;
 use serde::{Deserialize, Serialize};
 
 use crate::config::ControllerConfig;
@@ -163,7 +164,7 @@ impl VoterEligibility {
     /// Waits until a leader has sent this controller all committed metadata, and then marks it as complete.
     pub(crate) async fn wait_until_complete(self, raft: Raft) {
         let mut metrics = raft.metrics();
-        let complete = metrics.wait_for(|now| !self.is_incomplete() || self.has_leaders_metadata(now));
+        let complete = metrics.wait_until(|now| !self.is_incomplete() || self.has_leaders_metadata(now));
         if complete.await.is_ok() && self.is_incomplete() && self.mark_complete().await.is_ok() {
             tracing::info!("this controller has the cluster's metadata now, and votes from here on");
         }

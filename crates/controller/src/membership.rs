@@ -8,7 +8,8 @@ use std::time::Duration;
 use highwater_metadata::NodeCommand;
 use highwater_proto::v1;
 use highwater_types::{ControllerId, ErrorCode, HostPort};
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::rt::WatchReceiver;
 use openraft::{ChangeMembers, ServerState};
 use tokio::sync::Mutex;
 
@@ -141,7 +142,7 @@ impl Membership {
     /// Returns each member's address and whether it is a voter.
     fn nodes(&self) -> BTreeMap<u64, (ControllerNode, bool)> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         membership.nodes().map(|(id, node)| (*id, (node.clone(), voters.contains(id)))).collect()
@@ -149,9 +150,10 @@ impl Membership {
 
     /// Waits until the members in this controller's log are committed.
     async fn wait_until_committed(&self) -> Result<()> {
-        match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.ensure_linearizable()).await {
+        match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex)).await
+        {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(RaftError::APIError(_))) => Err(not_active(self.me, &self.raft.metrics().borrow())),
+            Ok(Err(RaftError::APIError(_))) => Err(not_active(self.me, &self.raft.metrics().borrow_watched())),
             Ok(Err(RaftError::Fatal(reason))) => Err(error(ErrorCode::Internal, reason.to_string())),
             Err(_) => Err(error(ErrorCode::RequestTimedOut, format!("no quorum agreed within {CHANGE_TIMEOUT:?}"))),
         }
@@ -167,7 +169,7 @@ impl Membership {
         if moved.is_empty() {
             return true;
         }
-        let leads = self.raft.metrics().borrow().state == ServerState::Leader;
+        let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
         let Some(_guard) = self.changing.try_lock().ok().filter(|_| leads) else { return false };
         // Each controller has been reached at its new address, or has sent a message with it. So the list never
         // points to an unrelated process.
@@ -192,12 +194,16 @@ impl Membership {
         match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, false)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Err(not_active(self.me, &self.raft.metrics().borrow()))
+                Err(not_active(self.me, &self.raft.metrics().borrow_watched()))
             }
             Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(reason)))) => {
                 Err(error(ErrorCode::Conflict, format!("the quorum can't be changed now: {reason}")))
             }
-            Ok(Err(RaftError::Fatal(reason))) => Err(error(ErrorCode::Internal, reason.to_string())),
+            Ok(Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)))) => {
+                let message = format!("another controller took over meanwhile; the change may still happen: {what}");
+                Err(error(ErrorCode::RequestTimedOut, message))
+            }
+            Ok(Err(reason)) => Err(error(ErrorCode::Internal, reason.to_string())),
             Err(_) => {
                 let message =
                     format!("no quorum agreed within {CHANGE_TIMEOUT:?}; the change may still happen: {what}");
@@ -209,14 +215,14 @@ impl Membership {
     /// Waits until the controller `id` has nearly all entries of the log.
     async fn wait_until_caught_up(&self, id: u64, endpoint: &HostPort) -> Result<()> {
         let mut metrics = self.raft.metrics();
-        let caught_up = metrics.wait_for(|metrics| {
+        let caught_up = metrics.wait_until(|metrics| {
             let last = metrics.last_log_index.unwrap_or(0);
             let matched = metrics.replication.as_ref().and_then(|all| all.get(&id).copied().flatten());
             matched.is_some_and(|matched| matched.index + LAG_MAX >= last)
         });
         match tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(not_active(self.me, &self.raft.metrics().borrow())),
+            Ok(Err(_)) => Err(not_active(self.me, &self.raft.metrics().borrow_watched())),
             Err(_) => {
                 let message = format!(
                     "controller {id} did not catch up within {CATCH_UP_TIMEOUT:?}: is it running at {endpoint}, and \
@@ -267,7 +273,7 @@ mod tests {
         let node = |id: &u64| (*id, ControllerNode { host: "127.0.0.1".to_owned(), port: *id as u16 });
         raft.initialize(voters.iter().map(node).collect::<BTreeMap<_, _>>()).await.unwrap();
         if voters == [1] {
-            raft.trigger().elect().await.unwrap();
+            raft.trigger().elect(false).await.unwrap();
             raft.wait(Some(CHANGE_TIMEOUT)).state(ServerState::Leader, "alone").await.unwrap();
         }
         let (proposals, mut commands, _) = Proposals::new();
@@ -290,7 +296,7 @@ mod tests {
         // rejects every change here, because the other voter does not run.
         let membership = quorum(&[1, 2], &[2]).await;
         let failed = membership.remove(ControllerId::new(1)).await.unwrap_err();
-        assert_eq!(failed.code(), v1::ErrorCode::Conflict, "{failed:?}");
+        assert_eq!(failed.code(), v1::ErrorCode::ControllerNotAvailable, "{failed:?}");
         // Another controller was removed from the quorum only. The next attempt removes it from the metadata.
         let membership = quorum(&[1], &[1, 3]).await;
         membership.remove(ControllerId::new(3)).await.unwrap();

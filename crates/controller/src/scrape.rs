@@ -2,15 +2,16 @@
 
 use highwater_metadata::ClusterImage;
 use highwater_metrics::{Page, families as f};
+use openraft::rt::WatchReceiver;
 use tokio::sync::watch;
 
 use crate::active::Role;
-use crate::raft::{AppliedState, Metrics};
+use crate::raft::{AppliedState, MetricsReceiver};
 
 /// Access to a controller's metrics. It does not keep the controller running.
 #[derive(Clone)]
 pub struct ControllerScrape {
-    pub(crate) raft: watch::Receiver<Metrics>,
+    pub(crate) raft: MetricsReceiver,
     pub(crate) role: watch::Receiver<Role>,
     pub(crate) applied: AppliedState,
 }
@@ -20,7 +21,7 @@ impl ControllerScrape {
     pub fn write(&self, page: &mut Page) {
         let is_active = matches!(*self.role.borrow(), Role::Active { .. });
         page.add(&f::CONTROLLER_ACTIVE, &[], u8::from(is_active));
-        let raft = self.raft.borrow().clone();
+        let raft = self.raft.borrow_watched().clone();
         page.add(&f::RAFT_TERM, &[], raft.current_term);
         page.add(&f::RAFT_LOG_INDEX, &[], raft.last_log_index.unwrap_or(0));
         page.add(&f::RAFT_APPLIED_INDEX, &[], raft.last_applied.map_or(0, |id| id.index));

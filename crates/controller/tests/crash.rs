@@ -52,17 +52,19 @@ async fn a_power_failure_loses_no_acknowledged_command() {
         let port = handle.port();
         let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
         let writer = tokio::spawn(async move {
-            for n in 0.. {
+            for n in 0..u64::MAX {
                 let name = format!("topic-{round}-{n}");
-                match create(port, &name).await {
-                    Ok(()) => tell.send(name).unwrap(),
-                    Err(_) => return,
-                }
+                create(port, &name).await?;
+                tell.send(name).unwrap();
             }
+            Ok::<_, v1::Error>(())
         });
         // The power fails while topics are still being created.
         for _ in 0..10 + round * 5 {
-            responded.push(tokio::time::timeout(DEADLINE, told.recv()).await.expect("in time").unwrap());
+            let Some(name) = tokio::time::timeout(DEADLINE, told.recv()).await.expect("in time") else {
+                panic!("a topic can't be created in round {round}: {:?}", writer.await);
+            };
+            responded.push(name);
         }
         store.crash(0);
         handle.abort().await;

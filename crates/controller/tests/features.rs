@@ -136,7 +136,8 @@ async fn a_store_of_the_previous_release_gets_the_current_format_version() {
     let mut quorum = Quorum::start(1).await;
     quorum.kill(1).await;
     let store = Arc::new(MemStore::default());
-    let position = serde_json::to_vec(&openraft::SnapshotMeta::<u64, openraft::EmptyNode>::default()).unwrap();
+    let members = json!({"log_id": null, "membership": {"configs": [], "nodes": {}}});
+    let position = json!({"last_log_id": null, "last_membership": members, "snapshot_id": ""}).to_string().into_bytes();
     let snapshot = [position, b"\n".to_vec(), ClusterImage::default().to_json()].concat();
     let content = [(MetaKey::Identity, PREVIOUS_IDENTITY.into()), (MetaKey::Snapshot, snapshot.into())];
     store.write(content.map(|(key, value)| MetaOp::Put(key, value)).into()).await.unwrap();

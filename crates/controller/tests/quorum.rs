@@ -10,13 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use common::{DEADLINE, LiveBroker, Quorum, create_topic, eventually};
-use highwater_controller::{Controller, ControllerConfig, MemStore, MetaOp, StartError, StoreError};
+use highwater_controller::{
+    Controller, ControllerConfig, MemStore, MetaKey, MetaOp, MetaStore, StartError, StoreError,
+};
 use highwater_env::Env;
 use highwater_metadata::{AdminCommand, Command, CommandResponse};
 use highwater_proto::internal::DescribeQuorumRequest;
 use highwater_proto::{error_from_status, v1};
 use highwater_settings::Voters;
 use highwater_types::{ControllerId, HostPort};
+use serde_json::json;
+use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,6 +80,50 @@ async fn a_quorum_works_although_each_write_takes_longer_than_the_election_timeo
     let (quorum, _) = start_with_fsyncs_of(Duration::from_millis(700)).await;
     let _broker = LiveBroker::start(&quorum, 1).await;
     quorum.execute_somewhere(&create_topic("slow", 1)).await;
+}
+
+/// The candidate sends keep-alives while it stores its vote. They must not renew the lease of the dead leader.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_controller_with_a_slow_disk_gets_the_vote_of_one_that_is_behind() {
+    let stores = [(); 2].map(|()| Arc::new(MemStore::new(Duration::from_millis(150))));
+    let mut quorum = Quorum::start_on_stores(3, |_| {}, |_| Env::real(), &stores).await;
+    let _broker = LiveBroker::start(&quorum, 1).await;
+    quorum.settled().await;
+    quorum.kill(3).await;
+    quorum.execute_somewhere(&create_topic("missed", 1)).await;
+    let active = quorum.active().await;
+    quorum.kill(active).await;
+    quorum.restart(3).await;
+    assert_eq!(quorum.active().await, 3 - active);
+}
+
+/// Only the former leader has the entry that removes it. The other controller needs its vote, and has a shorter log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_crashes_while_it_removes_itself_finishes_that_later() {
+    let stores = [(); 2].map(|()| Arc::new(MemStore::default()));
+    let mut quorum = Quorum::start_on_stores(2, |_| {}, |_| Env::real(), &stores).await;
+    quorum.settled().await;
+    let leaving = quorum.active().await;
+    let staying = 3 - leaving;
+    let store = |id: u64| stores[id as usize - 1].clone();
+    quorum.kill(leaving).await;
+    quorum.kill(staying).await;
+    let (last, entry) = store(leaving).load().await.unwrap().log.into_iter().next_back().unwrap();
+    let mut removal: serde_json::Value = serde_json::from_slice(&entry).unwrap();
+    let nodes = json!({staying.to_string(): {"host": "127.0.0.1", "port": quorum.ports[&staying]}});
+    removal["log_id"]["index"] = json!(last + 1);
+    removal["payload"] = json!({"Membership": {"configs": [[staying]], "nodes": nodes}});
+    store(leaving).write(vec![MetaOp::Put(MetaKey::Log(last + 1), removal.to_string().into())]).await.unwrap();
+
+    // The first call of the former leader is lost.
+    let bind = || async { TcpListener::bind(("127.0.0.1", quorum.ports[&staying])).await.ok() };
+    let unanswered = eventually("a free port", bind).await;
+    quorum.restart_on(leaving, store(leaving)).await;
+    drop(tokio::time::timeout(DEADLINE, unanswered.accept()).await.expect("a call in time"));
+    drop(unanswered);
+    quorum.restart_on(staying, store(staying)).await;
+    eventually("the remaining controller to lead", || async { quorum.running[&staying].is_active().then_some(()) })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -193,7 +193,7 @@ async fn a_silent_broker_is_fenced_although_a_command_is_always_waiting() {
     broker.until_unfenced().await;
     let quorum = &quorum;
     let flood = futures::future::join_all((0..64).map(|client| async move {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             // Once the broker is fenced, the command is rejected.
             let _ = quorum.execute(1, &create_topic(&format!("t-{client}-{number}"), 1)).await;
         }

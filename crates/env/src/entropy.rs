@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 /// A source of random numbers, for ids, jitter and seeds of decisions; not for cryptography.
 pub trait Entropy: Send + Sync + 'static {

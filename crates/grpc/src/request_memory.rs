@@ -122,7 +122,7 @@ impl StreamCharge {
         if self.share.is_none() {
             let more = bytes - self.allowance_bytes;
             let add = |used: usize| Some(used + more).filter(|sum| *sum <= ALLOWANCE_BYTES);
-            if more == 0 || counts.bytes_without_budget.fetch_update(Relaxed, Relaxed, add).is_ok() {
+            if more == 0 || counts.bytes_without_budget.try_update(Relaxed, Relaxed, add).is_ok() {
                 self.allowance_bytes = bytes;
                 return Poll::Ready(Ok(()));
             }

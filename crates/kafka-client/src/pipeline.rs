@@ -4,7 +4,6 @@
 //! pipeline was closed. So a request that fails as "not sent" never reaches the broker.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -109,7 +108,7 @@ impl Pipeline {
         Some(frame)
     }
 
-    async fn write_requests(&self, mut writer: impl AsyncWrite + Unpin) -> Result<Infallible, ErrorKind> {
+    async fn write_requests(&self, mut writer: impl AsyncWrite + Unpin) -> Result<!, ErrorKind> {
         loop {
             self.has_unsent.notified().await;
             while let Some(frame) = self.take_next_frame() {
@@ -119,7 +118,7 @@ impl Pipeline {
         }
     }
 
-    async fn read_responses(&self, reader: impl AsyncRead + Unpin, bytes_max: usize) -> Result<Infallible, ErrorKind> {
+    async fn read_responses(&self, reader: impl AsyncRead + Unpin, bytes_max: usize) -> Result<!, ErrorKind> {
         let mut reader = tokio::io::BufReader::new(reader);
         loop {
             let mut frame = read_frame(&mut reader, bytes_max).await?;

@@ -29,10 +29,7 @@ pub fn free_port(taken: &BTreeSet<u16>) -> std::io::Result<u16> {
     }
     for _ in 0..span {
         let port = NEXT_PORT
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |port| {
-                Some(if port >= LAST_PORT { FIRST_PORT } else { port + 1 })
-            })
-            .unwrap_or(FIRST_PORT);
+            .update(Ordering::Relaxed, Ordering::Relaxed, |port| if port >= LAST_PORT { FIRST_PORT } else { port + 1 });
         if !taken.contains(&port) && is_free(port) {
             return Ok(port);
         }

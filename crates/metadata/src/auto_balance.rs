@@ -181,7 +181,7 @@ impl AutoBalancer {
             }
             let has_new_leaders = has_new_leaders(image, now);
             let is_traffic_known = !has_new_leaders && self.brokers.iter().all(|broker| traffic.get(*broker).is_some());
-            self.waiting = self.plan(image, disks, Some(traffic).filter(|_| is_traffic_known), now);
+            self.waiting = self.plan(image, disks, is_traffic_known.then_some(traffic), now);
             if self.waiting.is_empty() {
                 self.rest = Some(Rest { since: now, known, looks_again: has_new_leaders });
                 self.moved.clear();

@@ -6,7 +6,6 @@
 //! lines about changes are never dropped: [`AUDIT_BACKLOG`] limits them by rejecting changes.
 
 use std::borrow::Cow;
-use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd as _;
@@ -196,7 +195,7 @@ impl LogLevel {
     }
 
     /// Uses the cluster config `log.level` while it is set, and the node's own setting otherwise.
-    pub async fn follow(&self, mut images: watch::Receiver<Arc<ClusterImage>>, now_ms: impl Fn() -> i64) -> Infallible {
+    pub async fn follow(&self, mut images: watch::Receiver<Arc<ClusterImage>>, now_ms: impl Fn() -> i64) -> ! {
         loop {
             let configs = images.borrow_and_update().cluster_configs.clone();
             let now = now_ms();

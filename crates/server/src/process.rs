@@ -272,7 +272,7 @@ async fn run_until_end(
             }
             std::future::pending().await
         };
-        let follow_level = async { Some(observers.log_level.follow(node.watch_image()?, || node.now_ms()).await) };
+        let follow_level = async { observers.log_level.follow(node.watch_image()?, || node.now_ms()).await };
         let why = tokio::select! {
             biased;
             () = stop.cancelled() => return None,
@@ -281,7 +281,7 @@ async fn run_until_end(
                 NodeFailure::RestartBroker(why) => why,
             },
             () = announce => return None,
-            Some(never) = follow_level => match never {},
+            Some::<!>(never) = follow_level => never,
         };
         warn!(broker = %id, why, "restarting the broker within this process");
         observers.set_broker(None);

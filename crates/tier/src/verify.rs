@@ -132,7 +132,7 @@ impl Footer {
         let from = first.section.position;
         let blocks = &blocks[..blocks.partition_point(|entry| entry.section.position - from < bytes_max).max(1)];
         let end = blocks[blocks.len() - 1].end;
-        let producers = Some(self.fields.producers).filter(|_| end == self.end());
+        let producers = (end == self.end()).then_some(self.fields.producers);
         let sections = || blocks.iter().map(|entry| entry.section).chain(producers);
         let length: u64 = sections().map(|section| section.bytes).sum();
         let read = bucket.get(&key.to_string(), from..from + length).await;

@@ -6,7 +6,6 @@
 //! Dead letters are written for their owner, who has set the dead-letter topic. They wait while the owner lacks `Read`
 //! on the original's topic or `Write` on the dead-letter topic, and count against the owner's `producer_byte_rate`.
 
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ const LETTERS_MAX: usize = 500;
 const WRITE_BYTES: usize = 1 << 20;
 
 impl LedSharePartition {
-    pub(super) async fn write_dead_letters(&self) -> Infallible {
+    pub(super) async fn write_dead_letters(&self) -> ! {
         let mut pause = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
         loop {
             let due = self.update(|loaded| loaded.queue.dead_letters().take(LETTERS_MAX).collect::<Vec<_>>());

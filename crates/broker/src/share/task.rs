@@ -1,6 +1,5 @@
 //! The task of a share-partition: loads it, saves its changes, runs its timers, and unloads it.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,12 +86,12 @@ impl LedSharePartition {
     }
 
     /// Ends the locks that members have from an earlier leader, once they have left the group and have no session here.
-    async fn release_departed(&self) -> Infallible {
+    async fn release_departed(&self) -> ! {
         loop {
             sleep(TICK).await;
             let Some(holders) = self.update(|loaded| loaded.queue.inherited_holders()).filter(|all| !all.is_empty())
             else {
-                return std::future::pending().await;
+                std::future::pending::<!>().await
             };
             let Ok(members) = self.members_at_coordinator().await else { continue };
             for departed in holders.into_iter().filter(|holder| !members.iter().any(|id| id == holder.as_str())) {

@@ -5,7 +5,6 @@
 
 use highwater_types::HostPort;
 use parking_lot::Mutex;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -143,10 +142,7 @@ impl UpdateStream {
 
 /// Goes on with a stream that seems stale, while another one is opened. It may be about to name the new leaders, and
 /// the first update of the other one takes long in a large cluster.
-async fn follow_suspected(
-    stream: &mut Option<UpdateStream>,
-    image: &watch::Sender<Arc<ClusterMetadata>>,
-) -> Infallible {
+async fn follow_suspected(stream: &mut Option<UpdateStream>, image: &watch::Sender<Arc<ClusterMetadata>>) -> ! {
     if let Some(open) = stream {
         let _ = open.follow(image).await;
         *stream = None;

@@ -9,7 +9,7 @@ use highwater_record_tools::{RecordContent, RecordDecoder};
 use highwater_schema::{DataFormat, Encoder};
 use highwater_security::{Operation, QuotaKey, ResourceType};
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, PartitionId, RequestError, TopicName, is_internal_topic};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Applied, Change, Done, parse_pairs};
 use crate::context::PageContext;
@@ -154,7 +154,7 @@ fn check_may_write(context: &PageContext, topic: &str) -> Result<(), RequestErro
 }
 
 /// Shows a record as the console will once it is written, and the partition that it goes to.
-async fn show_content(context: &PageContext, topic: &str, content: &RecordContent) -> Result<Markup, Problem> {
+async fn show_content(context: &PageContext, topic: &str, content: &RecordContent) -> Result<Html, Problem> {
     let known = context.topic(topic)?;
     let partitions = known.partitions.len();
     if let Some(missing) = content.partition.filter(|partition| *partition as usize >= partitions) {

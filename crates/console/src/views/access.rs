@@ -4,7 +4,7 @@ use highwater_broker::requests::DescribedUser;
 use highwater_security::{Acl, Operation, PatternType, Permission, QuotaEntity, QuotaKey, QuotaValue, ResourceType};
 use highwater_types::units::format_rate;
 use highwater_types::words::join;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::paging::Paging;
 use crate::params::{Params, link};
@@ -14,7 +14,7 @@ const PAGES: [(&str, &str); 3] = [("Users", "/users"), ("ACLs", "/acls"), ("Quot
 const RESOURCE_TYPES: [ResourceType; 4] =
     [ResourceType::Topic, ResourceType::Group, ResourceType::TransactionalId, ResourceType::Cluster];
 
-fn intro(title: &str, text: &str) -> Markup {
+fn intro(title: &str, text: &str) -> Html {
     html! {
         section.intro {
             nav.tabs aria-label="Access" {
@@ -26,7 +26,7 @@ fn intro(title: &str, text: &str) -> Markup {
     }
 }
 
-pub fn users(users: &[DescribedUser], params: &Params, may_change: bool) -> Markup {
+pub fn users(users: &[DescribedUser], params: &Params, may_change: bool) -> Html {
     let paging = Paging::new(users.len(), params.get("page"));
     html! {
         (intro("Users", "Users with SCRAM credentials. Principals of certificates and tokens are not listed."))
@@ -69,12 +69,12 @@ pub fn users(users: &[DescribedUser], params: &Params, may_change: bool) -> Mark
 }
 
 /// The page of a cluster in which ACLs have no effect.
-pub fn no_access_control() -> Markup {
+pub fn no_access_control() -> Html {
     intro("ACLs", "Authorization is disabled: all clients have full access. Set security.super_users to enable it.")
 }
 
 /// The page with the ACLs that match the filter.
-pub fn acls(acls: &[&Acl], params: &Params, may_change: bool) -> Markup {
+pub fn acls(acls: &[&Acl], params: &Params, may_change: bool) -> Html {
     let paging = Paging::new(acls.len(), params.get("page"));
     html! {
         (intro("ACLs", "Deny takes precedence over Allow. Super users bypass ACLs."))
@@ -100,7 +100,7 @@ pub fn acls(acls: &[&Acl], params: &Params, may_change: bool) -> Markup {
     }
 }
 
-pub fn acl_table(acls: &[&Acl], may_delete: bool) -> Markup {
+pub fn acl_table(acls: &[&Acl], may_delete: bool) -> Html {
     html! {
         table {
             thead {
@@ -139,11 +139,11 @@ fn delete_link(acl: &Acl) -> String {
     link("/acl/delete", &fields.each_ref().map(|(name, value)| (*name, value.as_str())))
 }
 
-fn select<T: ToString>(label: &str, name: &str, values: impl IntoIterator<Item = T>) -> Markup {
+fn select<T: ToString>(label: &str, name: &str, values: impl IntoIterator<Item = T>) -> Html {
     html! { label { (label) select name=(name) { @for value in values { option { (value.to_string()) } } } } }
 }
 
-fn acl_form() -> Markup {
+fn acl_form() -> Html {
     let has_effect = |operation: &&Operation| RESOURCE_TYPES.iter().any(|it| it.operations().contains(operation));
     html! {
         form.line action="/acl/create" {
@@ -177,7 +177,7 @@ pub fn format_quota(key: QuotaKey, value: QuotaValue) -> String {
     }
 }
 
-pub fn quotas(quotas: &[(&QuotaEntity, QuotaKey, QuotaValue)], params: &Params, may_change: bool) -> Markup {
+pub fn quotas(quotas: &[(&QuotaEntity, QuotaKey, QuotaValue)], params: &Params, may_change: bool) -> Html {
     let paging = Paging::new(quotas.len(), params.get("page"));
     let remove_link = |entity: &QuotaEntity, key: QuotaKey| {
         let parts = entity.parts();

@@ -6,7 +6,7 @@ use highwater_diagnostics::{DataDirReport, Finding};
 use highwater_metadata::BrokerStatus;
 use highwater_types::BrokerId;
 use highwater_types::units::{format_bytes, format_duration, format_thousands};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{self, crumbs, disk_level, finding_list, free_space, latency, or_dash, stat};
 use crate::overview::BrokerSummary;
@@ -63,7 +63,7 @@ fn version(broker: &BrokerSummary) -> &str {
     broker.own.as_ref().map_or("–", |own| &own.version)
 }
 
-pub fn broker_table(brokers: &[BrokerSummary]) -> Markup {
+pub fn broker_table(brokers: &[BrokerSummary]) -> Html {
     html! {
         table {
             thead {
@@ -102,7 +102,7 @@ pub fn broker_table(brokers: &[BrokerSummary]) -> Markup {
     }
 }
 
-pub fn list(brokers: &[BrokerSummary], controllers: &Markup) -> Markup {
+pub fn list(brokers: &[BrokerSummary], controllers: &Html) -> Html {
     html! {
         section.intro {
             h1 { "Brokers (" (brokers.len()) ")" }
@@ -119,7 +119,7 @@ pub fn list(brokers: &[BrokerSummary], controllers: &Markup) -> Markup {
 }
 
 impl BrokerView<'_> {
-    pub fn render(&self) -> Markup {
+    pub fn render(&self) -> Html {
         let broker = self.broker;
         let (class, state) = status(broker);
         html! {
@@ -150,7 +150,7 @@ impl BrokerView<'_> {
         }
     }
 
-    fn disks(&self) -> Markup {
+    fn disks(&self) -> Html {
         let cpu_wait = self.broker.own.as_ref().and_then(|own| own.cpu_wait_median);
         html! {
             table {
@@ -176,7 +176,7 @@ impl BrokerView<'_> {
         }
     }
 
-    fn largest_topics(&self) -> Markup {
+    fn largest_topics(&self) -> Html {
         html! {
             @if self.largest_topics.is_empty() {
                 p.empty { "No topics." }
@@ -196,7 +196,7 @@ impl BrokerView<'_> {
         }
     }
 
-    fn slow_followers(&self) -> Markup {
+    fn slow_followers(&self) -> Html {
         html! {
             @if self.slow_followers.is_empty() {
                 p.empty { "No lagging followers." }
@@ -225,7 +225,7 @@ impl BrokerView<'_> {
         }
     }
 
-    fn settings(&self) -> Markup {
+    fn settings(&self) -> Html {
         match &self.settings {
             Ok(settings) => parts::settings(settings, |setting| setting.is_default, setting_list),
             Err(why) => html! { p.empty { (why) } },
@@ -233,7 +233,7 @@ impl BrokerView<'_> {
     }
 }
 
-fn setting_list(settings: &[&SettingRow]) -> Markup {
+fn setting_list(settings: &[&SettingRow]) -> Html {
     html! {
         table.settings {
             thead { tr { th { "Setting" } th { "Value" } } }
@@ -258,14 +258,14 @@ mod tests {
 
     #[test]
     fn an_empty_cluster_has_no_brokers_and_a_page() {
-        let page = list(&[], &Markup::default()).into_string();
+        let page = list(&[], &Html::default()).into_string();
         assert!(page.contains("Brokers (0)") && page.contains("No registered brokers"), "{page}");
     }
 
     #[test]
     fn the_list_has_the_address_and_the_version_of_each_broker() {
         let overview = ClusterOverview::new(Arc::new(crate::examples::busy()));
-        let page = list(&overview.brokers, &Markup::default()).into_string();
+        let page = list(&overview.brokers, &Html::default()).into_string();
         assert_eq!([">10.0.0.1:9092<", ">1.2.3<"].map(|text| page.matches(text).count()), [2, 2], "{page}");
     }
 

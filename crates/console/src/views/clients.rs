@@ -2,13 +2,13 @@
 
 use highwater_diagnostics::ClientSummary;
 use highwater_types::units::{format_bytes, format_rate, format_thousands};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::or_dash;
 use crate::paging::Paging;
 use crate::params::Params;
 
-pub fn list(clients: &[ClientSummary], params: &Params) -> Markup {
+pub fn list(clients: &[ClientSummary], params: &Params) -> Html {
     let paging = Paging::new(clients.len(), params.get("page"));
     html! {
         section.intro {
@@ -44,7 +44,7 @@ pub fn list(clients: &[ClientSummary], params: &Params) -> Markup {
     }
 }
 
-fn row(client: &ClientSummary) -> Markup {
+fn row(client: &ClientSummary) -> Html {
     let name = &client.name;
     html! {
         tr {

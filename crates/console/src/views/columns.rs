@@ -1,6 +1,6 @@
 //! The columns of a list of records. The viewer's choice is in the address, as in `columns=offset,value`.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::params::Params;
 
@@ -50,7 +50,7 @@ impl Column {
 }
 
 /// A link for each column, which shows or hides it on the page at `path`.
-pub fn column_toggles(path: &str, params: &Params) -> Markup {
+pub fn column_toggles(path: &str, params: &Params) -> Html {
     let chosen = Column::chosen(params);
     let toggle = |toggled: Column| {
         let after = Column::ALL.into_iter().filter(|column| chosen.contains(column) != (*column == toggled));

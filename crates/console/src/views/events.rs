@@ -1,7 +1,7 @@
 //! The list of events, the newest first.
 
 use highwater_types::{TimestampMs, utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::rich_text;
 use crate::paging::{Paging, ROWS};
@@ -16,7 +16,7 @@ pub struct EventRow {
 
 /// The page with `events`, which are the newest first. `asked`: the time at which the viewer wants to look. The part of
 /// the list with this time is shown, unless the viewer has chosen another part.
-pub fn list(events: &[EventRow], asked: Option<TimestampMs>, params: &Params) -> Markup {
+pub fn list(events: &[EventRow], asked: Option<TimestampMs>, params: &Params) -> Html {
     // The line of the asked time comes before the first event that is not younger.
     let place = asked.map(|asked| events.iter().position(|event| event.at <= asked).unwrap_or(events.len()));
     let page = match (params.get("page"), place) {
@@ -56,7 +56,7 @@ pub fn list(events: &[EventRow], asked: Option<TimestampMs>, params: &Params) ->
 }
 
 /// A list of events. `asked`: a time, and the number of events before its line.
-fn table(events: &[EventRow], asked: Option<(usize, TimestampMs)>) -> Markup {
+fn table(events: &[EventRow], asked: Option<(usize, TimestampMs)>) -> Html {
     let line = |index: usize| {
         let asked = asked.filter(|(place, _)| *place == index);
         html! { @if let Some((_, asked)) = asked { li.asked #asked { (split(asked).1) " UTC" } } }

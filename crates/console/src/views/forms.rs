@@ -1,7 +1,7 @@
 //! The forms about topics and records. Each leads to a preview, and changes nothing itself.
 
 use highwater_types::TOPIC_CONFIG_KEYS;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::crumbs;
 use crate::params::link;
@@ -15,7 +15,7 @@ pub struct TopicActions {
     pub may_delete: bool,
 }
 
-pub fn create_topic() -> Markup {
+pub fn create_topic() -> Html {
     html! {
         section.intro { (crumbs(&[("Topics", "/topics")])) h1 { "Create topic" } }
         section.close {
@@ -34,7 +34,7 @@ pub fn create_topic() -> Markup {
 }
 
 /// The section of a topic's page with its changes. Empty if the viewer may make none.
-pub fn change_topic(topic: &str, actions: TopicActions) -> Markup {
+pub fn change_topic(topic: &str, actions: TopicActions) -> Html {
     html! {
         @if actions.may_alter_configs || actions.may_add_partitions || actions.may_delete {
             section #change {
@@ -66,8 +66,8 @@ pub fn change_topic(topic: &str, actions: TopicActions) -> Markup {
 }
 
 /// The page for a new record. `has_registry`: its key and its value can be encoded.
-pub fn produce(topic: &str, has_registry: bool) -> Markup {
-    let check = |name: &str, text: Markup| html! { label.check { input type="checkbox" name=(name); span { (text) } } };
+pub fn produce(topic: &str, has_registry: bool) -> Html {
+    let check = |name: &str, text: Html| html! { label.check { input type="checkbox" name=(name); span { (text) } } };
     let encode = |part: &str| html! { "Encode " (part) " with the latest schema of " code { (topic) "-" (part) } };
     html! {
         section.intro {
@@ -92,7 +92,7 @@ pub fn produce(topic: &str, has_registry: bool) -> Markup {
 }
 
 /// The section of a record's page that sends it again.
-pub fn resend(topic: &str, partition: u32, offset: i64) -> Markup {
+pub fn resend(topic: &str, partition: u32, offset: i64) -> Html {
     html! {
         section {
             h2 { "Resend record" }

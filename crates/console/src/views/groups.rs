@@ -8,7 +8,7 @@ use highwater_record_tools::PlannedReset;
 use highwater_types::Offset;
 use highwater_types::units::{format_duration, format_thousands};
 use highwater_types::words::count;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{
     command, crumbs, finding_list, group_link, group_state, group_table, id_list, or_dash, stat, trend,
@@ -56,7 +56,7 @@ pub struct ResetView<'a> {
 }
 
 /// Adds a note to a list of groups or queues if `report` may lack some.
-pub fn noting_missing_groups(report: &highwater_diagnostics::ClusterReport, list: Markup) -> Markup {
+pub fn noting_missing_groups(report: &highwater_diagnostics::ClusterReport, list: Html) -> Html {
     html! {
         (list)
         @if report.lacks_groups() {
@@ -66,7 +66,7 @@ pub fn noting_missing_groups(report: &highwater_diagnostics::ClusterReport, list
 }
 
 /// The page with all groups that the viewer may see, those with the largest lag first. Share groups follow as queues.
-pub fn list(groups: &[&GroupSummary], queues: &[&QueueReport], params: &Params) -> Markup {
+pub fn list(groups: &[&GroupSummary], queues: &[&QueueReport], params: &Params) -> Html {
     let paging = Paging::new(groups.len(), params.get("page"));
     html! {
         section.intro { h1 { "Consumer groups (" (groups.len()) ")" } }
@@ -84,7 +84,7 @@ pub fn list(groups: &[&GroupSummary], queues: &[&QueueReport], params: &Params) 
 }
 
 impl GroupView<'_> {
-    pub fn render(&self) -> Markup {
+    pub fn render(&self) -> Html {
         let group = self.group;
         let described = self.description.as_ref().ok();
         let assignor = described.map(|described| described.assignor.as_str()).filter(|name| !name.is_empty());
@@ -123,7 +123,7 @@ impl GroupView<'_> {
         }
     }
 
-    fn partition_table(&self) -> Markup {
+    fn partition_table(&self) -> Html {
         html! {
             @if self.partitions.is_empty() {
                 p.empty { "No committed offsets found." }
@@ -167,7 +167,7 @@ impl GroupView<'_> {
         }
     }
 
-    fn reset_form(&self) -> Markup {
+    fn reset_form(&self) -> Html {
         html! {
             form.line action="/group/reset" {
                 input type="hidden" name="id" value=(self.group.id.as_str());
@@ -186,7 +186,7 @@ impl GroupView<'_> {
     }
 }
 
-fn member_table(members: &[MemberDescription]) -> Markup {
+fn member_table(members: &[MemberDescription]) -> Html {
     html! {
         @if members.is_empty() {
             p.empty { "No members." }
@@ -228,7 +228,7 @@ fn member_table(members: &[MemberDescription]) -> Markup {
 }
 
 impl ResetView<'_> {
-    pub fn render(&self) -> Markup {
+    pub fn render(&self) -> Html {
         let offsets: Vec<String> =
             self.planned.iter().map(|reset| format!("{}:{}", reset.partition, reset.after)).collect();
         html! {

@@ -3,14 +3,14 @@
 use highwater_metadata::{MirrorState, TopicMirror};
 use highwater_types::units::{format_duration, format_rate, format_thousands};
 use highwater_views::{MirrorGroupState, MirrorGroupStatus, MirrorStatus, MirrorTopicState, MirrorTopicStatus};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{level, or_dash, rich_text, stat};
 use crate::paging::Paging;
 use crate::params::Params;
 
 /// Renders all mirrors. The parameter `page` selects the rows of all their tables.
-pub fn list(mirrors: &[MirrorStatus], params: &Params) -> Markup {
+pub fn list(mirrors: &[MirrorStatus], params: &Params) -> Html {
     let longest = mirrors.iter().map(|mirror| mirror.topics.len().max(mirror.groups.len())).max().unwrap_or(0);
     let paging = Paging::new(longest, params.get("page"));
     html! {
@@ -25,12 +25,12 @@ pub fn list(mirrors: &[MirrorStatus], params: &Params) -> Markup {
 }
 
 /// Says on the page of a topic that it is read-only. Renders nothing for a promoted topic.
-pub fn topic_note(topic: &TopicMirror) -> Markup {
+pub fn topic_note(topic: &TopicMirror) -> Html {
     let state = match topic.state {
         MirrorState::Following => "copies this topic from its source",
         MirrorState::Closing { .. } => "is cutting this topic over",
         MirrorState::Stopped { .. } => "has stopped copying this topic",
-        MirrorState::Promoted { .. } => return Markup::default(),
+        MirrorState::Promoted { .. } => return Html::default(),
     };
     html! {
         @if let Some(name) = &topic.mirror {
@@ -39,7 +39,7 @@ pub fn topic_note(topic: &TopicMirror) -> Markup {
     }
 }
 
-fn section(mirror: &MirrorStatus, paging: &Paging) -> Markup {
+fn section(mirror: &MirrorStatus, paging: &Paging) -> Html {
     let rows = paging.rows();
     let topics: Vec<_> = mirror.topics.iter().skip(rows.start).take(rows.len()).collect();
     let groups: Vec<_> = mirror.groups.iter().skip(rows.start).take(rows.len()).collect();
@@ -65,7 +65,7 @@ fn section(mirror: &MirrorStatus, paging: &Paging) -> Markup {
     }
 }
 
-fn topic_table(topics: &[&MirrorTopicStatus]) -> Markup {
+fn topic_table(topics: &[&MirrorTopicStatus]) -> Html {
     html! {
         table {
             thead {
@@ -83,7 +83,7 @@ fn topic_table(topics: &[&MirrorTopicStatus]) -> Markup {
     }
 }
 
-fn topic_row(topic: &MirrorTopicStatus) -> Markup {
+fn topic_row(topic: &MirrorTopicStatus) -> Html {
     let is_stopped = topic.state == MirrorTopicState::Stopped;
     // The source of a promoted topic has offsets that will never be copied, so they are neither lag nor progress.
     let (lag, lost) = match topic.state {
@@ -126,7 +126,7 @@ fn percent_copied(lag: u64, source_offsets: u64) -> u128 {
     u128::from(source_offsets.saturating_sub(lag)) * 100 / u128::from(source_offsets.max(lag))
 }
 
-fn group_table(groups: &[&MirrorGroupStatus]) -> Markup {
+fn group_table(groups: &[&MirrorGroupStatus]) -> Html {
     html! {
         table {
             thead { tr { th { "Group or queue" } th { "State" } th { "Members at source" } th.wide { "Details" } } }

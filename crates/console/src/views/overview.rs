@@ -7,7 +7,7 @@ use highwater_metadata::BrokerStatus;
 use highwater_types::ControllerId;
 use highwater_types::units::{format_bytes, format_duration, format_rate, format_thousands};
 use highwater_types::words::count;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::brokers::broker_table;
 use super::parts::{command, finding_list, group_table, id_list, or_dash, stat, traffic_plot};
@@ -45,7 +45,7 @@ pub struct ClusterPart<'a> {
 }
 
 impl OverviewView<'_> {
-    pub fn render(&self) -> Markup {
+    pub fn render(&self) -> Html {
         html! {
             section.intro {
                 h1 { "Overview" }
@@ -92,7 +92,7 @@ impl OverviewView<'_> {
         self.cluster.as_ref()?.missing_evidence.as_deref()
     }
 
-    fn stats(&self, cluster: &ClusterPart<'_>) -> Markup {
+    fn stats(&self, cluster: &ClusterPart<'_>) -> Html {
         let (health, class) = self.health();
         let brokers = cluster.brokers.len();
         let online = cluster.brokers.iter().filter(|broker| broker.status == BrokerStatus::Online).count();
@@ -125,7 +125,7 @@ impl OverviewView<'_> {
         }
     }
 
-    fn finding_section(&self) -> Markup {
+    fn finding_section(&self) -> Html {
         html! {
             section {
                 div.headline {
@@ -140,7 +140,7 @@ impl OverviewView<'_> {
         }
     }
 
-    fn topics(&self) -> Markup {
+    fn topics(&self) -> Html {
         html! {
             section {
                 div.headline { h2 { "Top topics" } a href="/topics" { "View all (" (self.topic_count) ")" } }
@@ -163,7 +163,7 @@ impl OverviewView<'_> {
         }
     }
 
-    fn groups(&self) -> Markup {
+    fn groups(&self) -> Html {
         html! {
             section.brief {
                 div.headline { h2 { "Top groups by lag" } a href="/groups" { "View all (" (self.group_count) ")" } }
@@ -178,7 +178,7 @@ impl OverviewView<'_> {
 }
 
 /// The commands that create the first topic, and write the first record.
-fn first_steps() -> Markup {
+fn first_steps() -> Html {
     html! {
         (command("highwater topic create orders --partitions 6"))
         (command(r#"highwater produce orders --key customer-7 --value '{"total":12}'"#))
@@ -186,7 +186,7 @@ fn first_steps() -> Markup {
 }
 
 /// Says which controllers are up, and which is active.
-pub fn controllers(controllers: &[ControllerReport], active: Option<ControllerId>) -> Markup {
+pub fn controllers(controllers: &[ControllerReport], active: Option<ControllerId>) -> Html {
     let (lost, up): (Vec<_>, Vec<_>) = controllers.iter().partition(|controller| controller.is_unreachable);
     html! {
         p.small.quiet.after {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use highwater_diagnostics::{Finding, GroupState, Severity, Subject};
 use highwater_types::units::{format_bytes, format_duration, format_rate, format_thousands};
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use crate::overview::{BrokerReportSummary, ByteRates, GroupSummary, Trend};
 use crate::paging::ROWS;
@@ -17,7 +17,7 @@ const PLOT_WIDTH: f64 = 900.0;
 const PLOT_TOP_MIN: f64 = 1024.0;
 
 /// Writes a text in which names are between backticks.
-pub fn rich_text(text: &str) -> Markup {
+pub fn rich_text(text: &str) -> Html {
     html! {
         @for (index, piece) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (piece) } } @else { (piece) }
@@ -40,7 +40,7 @@ pub fn or_dash<T>(value: Option<T>, format: impl Fn(T) -> String) -> String {
 }
 
 /// Renders one fact in the row at the top of a page, which is a `dl.stats`.
-pub fn stat(label: &str, value: impl Render) -> Markup {
+pub fn stat(label: &str, value: impl ToHtml) -> Html {
     html! { div { dt { (label) } dd { (value) } } }
 }
 
@@ -51,12 +51,12 @@ pub fn id_list(ids: impl IntoIterator<Item = impl ToString>) -> String {
 }
 
 /// A command for a terminal. The script adds a button that copies it.
-pub fn command(text: &str) -> Markup {
+pub fn command(text: &str) -> Html {
     html! { div.command { code { (text) } } }
 }
 
 /// Links to the pages above this one, as in `Topics / orders`.
-pub fn crumbs(steps: &[(&str, &str)]) -> Markup {
+pub fn crumbs(steps: &[(&str, &str)]) -> Html {
     html! {
         p.crumb {
             @for (index, (name, address)) in steps.iter().enumerate() {
@@ -81,7 +81,7 @@ fn severity(severity: Severity) -> (&'static str, &'static str) {
 }
 
 /// Links to the pages of the first subjects of a finding.
-fn subject_links(subjects: &[Subject]) -> Markup {
+fn subject_links(subjects: &[Subject]) -> Html {
     const SHOWN_MAX: usize = 3;
     let address = |subject: &Subject| match subject {
         Subject::Cluster | Subject::Controller(_) => "/brokers".to_owned(),
@@ -99,7 +99,7 @@ fn subject_links(subjects: &[Subject]) -> Markup {
 }
 
 /// The cause of a finding, and what to do.
-fn finding_details(finding: &Finding) -> Markup {
+fn finding_details(finding: &Finding) -> Html {
     html! {
         div.finding {
             p { (rich_text(&finding.why)) }
@@ -125,7 +125,7 @@ fn finding_details(finding: &Finding) -> Markup {
 }
 
 /// Findings in one line each, which expand when they are clicked. Each comes with the time since it began.
-pub fn finding_list(findings: &[(Finding, Option<Duration>)]) -> Markup {
+pub fn finding_list(findings: &[(Finding, Option<Duration>)]) -> Html {
     const SHOWN_MAX: usize = 50;
     let left_out = findings.len().saturating_sub(SHOWN_MAX);
     html! {
@@ -152,7 +152,7 @@ pub fn finding_list(findings: &[(Finding, Option<Duration>)]) -> Markup {
 }
 
 /// Shows settings, first those that were changed. The others open when they are clicked.
-pub fn settings<T>(all: &[T], is_default: impl Fn(&T) -> bool, list: impl Fn(&[&T]) -> Markup) -> Markup {
+pub fn settings<T>(all: &[T], is_default: impl Fn(&T) -> bool, list: impl Fn(&[&T]) -> Html) -> Html {
     let (default, changed): (Vec<&T>, Vec<&T>) = all.iter().partition(|setting| is_default(setting));
     html! {
         @if !changed.is_empty() { (list(&changed)) }
@@ -164,13 +164,13 @@ pub fn settings<T>(all: &[T], is_default: impl Fn(&T) -> bool, list: impl Fn(&[&
 }
 
 /// A bar that shows how full the disks of a broker are.
-pub fn disk_level(free_bytes: u64, total_bytes: u64, is_bad: bool) -> Markup {
+pub fn disk_level(free_bytes: u64, total_bytes: u64, is_bad: bool) -> Html {
     let used = total_bytes.saturating_sub(free_bytes) as f64 / total_bytes.max(1) as f64 * 100.0;
     level(used, is_bad)
 }
 
 /// A bar that is filled up to `percent`.
-pub fn level(percent: f64, is_bad: bool) -> Markup {
+pub fn level(percent: f64, is_bad: bool) -> Html {
     html! {
         svg.level.wide.bad[is_bad] aria-hidden="true" {
             rect width="100%" height="100%" rx="2" {}
@@ -179,7 +179,7 @@ pub fn level(percent: f64, is_bad: bool) -> Markup {
     }
 }
 
-pub fn free_space(own: &BrokerReportSummary) -> Markup {
+pub fn free_space(own: &BrokerReportSummary) -> Html {
     html! {
         (disk_level(own.free_bytes, own.total_bytes, own.has_disk_problem))
         (format_bytes(own.free_bytes)) " " small { "free" }
@@ -187,7 +187,7 @@ pub fn free_space(own: &BrokerReportSummary) -> Markup {
 }
 
 /// Says whether a group keeps up, and gives it a colour if it does not.
-pub fn trend(trend: Trend) -> Markup {
+pub fn trend(trend: Trend) -> Html {
     let (class, text) = match trend {
         Trend::KeepsUp => ("quiet", "stable".to_owned()),
         Trend::CatchesUp(after) => ("", format!("shrinking, ETA {}", format_duration(after))),
@@ -209,7 +209,7 @@ pub fn group_state(state: GroupState) -> &'static str {
 }
 
 /// A table of groups. `letters`: show the letter that marks each group in the lanes of a topic.
-pub fn group_table<'a>(groups: impl Iterator<Item = &'a GroupSummary>, letters: bool) -> Markup {
+pub fn group_table<'a>(groups: impl Iterator<Item = &'a GroupSummary>, letters: bool) -> Html {
     html! {
         table {
             thead {
@@ -249,7 +249,7 @@ pub fn letter(index: usize) -> char {
 }
 
 /// A chart of the traffic in the last 15 minutes.
-pub fn traffic_plot(points: &[ByteRates]) -> Markup {
+pub fn traffic_plot(points: &[ByteRates]) -> Html {
     let highest = points.iter().flat_map(|point| [point.bytes_in, point.bytes_out]).fold(PLOT_TOP_MIN, f64::max);
     // With a power of two at the top, the labels of the scale are round numbers of KiB or MiB.
     let top = highest.log2().ceil().exp2();

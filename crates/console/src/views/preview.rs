@@ -1,6 +1,6 @@
 //! The page that shows a change before it is made, with the form that confirms it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{command, rich_text};
 use crate::page::{HtmlPage, Tab};
@@ -18,7 +18,7 @@ pub struct Preview {
     button: &'static str,
     /// The address to which Cancel leads.
     back: String,
-    body: Markup,
+    body: Html,
     warnings: Vec<&'static str>,
     is_destructive: bool,
     asks_for_password: bool,
@@ -35,7 +35,7 @@ impl Preview {
             question: question.into(),
             button,
             back: back.into(),
-            body: Markup::default(),
+            body: Html::default(),
             warnings: Vec::new(),
             is_destructive: false,
             asks_for_password: false,
@@ -44,7 +44,7 @@ impl Preview {
         }
     }
 
-    pub fn body(self, body: Markup) -> Self {
+    pub fn body(self, body: Html) -> Self {
         Self { body, ..self }
     }
 
@@ -98,12 +98,12 @@ impl Preview {
 }
 
 /// A list of names with their values.
-pub fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, String)>) -> Markup {
+pub fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, String)>) -> Html {
     html! { dl.facts { @for (name, value) in facts { dt { (name) } dd { (value) } } } }
 }
 
 /// A table of settings, each with its value before and after the change.
-pub fn comparison(rows: impl IntoIterator<Item = (String, String, String)>) -> Markup {
+pub fn comparison(rows: impl IntoIterator<Item = (String, String, String)>) -> Html {
     html! {
         table {
             thead { tr { th { "Config" } th { "Current" } th { "New" } } }

@@ -9,7 +9,7 @@ use highwater_types::shell::quote;
 use highwater_types::units::{format_duration, format_thousands};
 use highwater_types::words::count;
 use highwater_views::ConfigEntry;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{self, command, crumbs, finding_list, or_dash, rich_text, stat};
 use super::queues::RecordCounts;
@@ -57,7 +57,7 @@ pub struct Worker<'a> {
 }
 
 impl QueueView<'_> {
-    pub fn render(&self) -> Markup {
+    pub fn render(&self) -> Html {
         let paging = Paging::new(self.partitions.len(), self.params.get("page"));
         let shown = &self.partitions[paging.rows()];
         let lag: Option<u64> = self.statuses().map(QueueStatus::lag).sum();
@@ -98,7 +98,7 @@ impl QueueView<'_> {
         self.partitions.iter().map(|row| row.status)
     }
 
-    fn counters(&self) -> Markup {
+    fn counters(&self) -> Html {
         let mut sum = QueueCounters::default();
         self.statuses().for_each(|status| sum += status.counters);
         let counters = [
@@ -120,7 +120,7 @@ impl QueueView<'_> {
 
     /// Shows the first record of each partition, then the second one, and so on. Offsets of different partitions do not
     /// say which record is older.
-    fn oldest_table(&self) -> Markup {
+    fn oldest_table(&self) -> Html {
         let nth =
             |index: usize| self.partitions.iter().filter_map(move |row| Some((row, row.status.oldest.get(index)?)));
         let mut oldest: Vec<(&QueueRow<'_>, &UnfinishedRecord)> =
@@ -155,7 +155,7 @@ impl QueueView<'_> {
     }
 
     /// A link to the preview of a release, if that would end a lock or a delay.
-    fn release_link(&self, row: &QueueRow<'_>, record: &UnfinishedRecord) -> Markup {
+    fn release_link(&self, row: &QueueRow<'_>, record: &UnfinishedRecord) -> Html {
         let name = format!("{}/{}@{}", row.topic, row.partition, record.offset);
         html! {
             @if row.may_read && matches!(record.state, RecordState::Locked { .. } | RecordState::Delayed { .. }) {
@@ -164,7 +164,7 @@ impl QueueView<'_> {
         }
     }
 
-    fn redrive_form(&self) -> Markup {
+    fn redrive_form(&self) -> Html {
         html! {
             form.line.after #redrive action="/queue/redrive" {
                 input type="hidden" name="id" value=(self.id);
@@ -174,7 +174,7 @@ impl QueueView<'_> {
         }
     }
 
-    fn dead_letter_section(&self) -> Markup {
+    fn dead_letter_section(&self) -> Html {
         // The error can name the topic.
         let error = self.statuses().find_map(|status| status.dead_letter_error.as_ref());
         html! {
@@ -203,7 +203,7 @@ impl QueueView<'_> {
         }
     }
 
-    fn dead_letter_table(&self, topic: &str, letters: &[DeadLetter]) -> Markup {
+    fn dead_letter_table(&self, topic: &str, letters: &[DeadLetter]) -> Html {
         let may_read = |topic: &str| self.partitions.iter().any(|row| row.topic == topic && row.may_read);
         html! {
             table {
@@ -239,7 +239,7 @@ impl QueueView<'_> {
         }
     }
 
-    fn worker_table(&self) -> Markup {
+    fn worker_table(&self) -> Html {
         html! {
             @if self.workers.is_empty() {
                 p.empty { "No workers. To start one:" }
@@ -266,7 +266,7 @@ impl QueueView<'_> {
 }
 
 /// Shows the state of an unfinished record. A holder that is not among `workers` is named by its member id only.
-pub fn record_state(state: &RecordState, workers: &[Worker<'_>], now: TimestampMs) -> Markup {
+pub fn record_state(state: &RecordState, workers: &[Worker<'_>], now: TimestampMs) -> Html {
     html! {
         @match state {
             RecordState::Ready => { i.key.ready {} "ready" }
@@ -285,19 +285,19 @@ pub fn record_state(state: &RecordState, workers: &[Worker<'_>], now: TimestampM
 }
 
 /// Names a record, with a link to its page if the viewer may read it.
-fn record_link(topic: &str, partition: u32, offset: i64, may_read: bool) -> Markup {
+fn record_link(topic: &str, partition: u32, offset: i64, may_read: bool) -> Html {
     let name = html! { (topic) span.quiet { "/" (partition) "@" } (offset) };
     html! {
         @if may_read { a href={ "/topics/" (topic) "/records/" (partition) "/" (offset) } { (name) } } @else { (name) }
     }
 }
 
-fn partition_cell(row: &QueueRow<'_>) -> Markup {
+fn partition_cell(row: &QueueRow<'_>) -> Html {
     html! { td.name { a href={ "/topics/" (row.topic) } { (row.topic) } " " span.quiet { (row.partition) } } }
 }
 
 /// A table with a picture of each partition. All pictures have the same scale.
-fn pictures(rows: &[QueueRow<'_>]) -> Markup {
+fn pictures(rows: &[QueueRow<'_>]) -> Html {
     let longest = rows.iter().map(|row| RecordCounts::of([row.status]).total()).max().unwrap_or(0);
     html! {
         table.queues {
@@ -328,7 +328,7 @@ fn pictures(rows: &[QueueRow<'_>]) -> Markup {
 }
 
 /// A table with the offsets of each partition, and the numbers that its picture adds up.
-fn numbers(rows: &[QueueRow<'_>]) -> Markup {
+fn numbers(rows: &[QueueRow<'_>]) -> Html {
     html! {
         table.after {
             thead {

@@ -3,7 +3,7 @@
 use highwater_diagnostics::QueueReport;
 use highwater_types::share::QueueStatus;
 use highwater_types::units::format_thousands;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{command, or_dash};
 use crate::paging::Paging;
@@ -37,7 +37,7 @@ impl RecordCounts {
     }
 
     /// Draws the records as a bar. `longest` is the total of a bar that is as wide as its cell.
-    pub fn picture(self, longest: u64) -> Markup {
+    pub fn picture(self, longest: u64) -> Html {
         let states = self.0.iter().filter(|records| **records > 0).count();
         let scale = (100.0 - WIDTH_MIN * states as f64) / longest.max(1) as f64;
         let label: Vec<String> =
@@ -60,7 +60,7 @@ impl RecordCounts {
     }
 
     /// The numbers for the row at the top of a page. They are also the legend of the pictures.
-    pub fn stats(self) -> Markup {
+    pub fn stats(self) -> Html {
         html! {
             @for ((class, name), records) in STATES.iter().zip(self.0) {
                 div { dt { i.key.(class) {} (name) } dd { (format_thousands(records)) } }
@@ -69,12 +69,12 @@ impl RecordCounts {
     }
 
     /// A cell of a table for each state. Narrow windows leave them out.
-    pub fn cells(self) -> Markup {
+    pub fn cells(self) -> Html {
         html! { @for records in self.0 { td.number.wide.quiet[records == 0] { (format_thousands(records)) } } }
     }
 
     /// The headings of [`cells`](Self::cells).
-    pub fn headings() -> Markup {
+    pub fn headings() -> Html {
         html! { @for (class, name) in STATES { th.number.wide { i.key.(class) {} (name) } } }
     }
 }
@@ -84,7 +84,7 @@ pub fn queue_link(id: &str) -> String {
 }
 
 /// The page with all queues that the viewer may see.
-pub fn list(queues: &[&QueueReport], params: &Params) -> Markup {
+pub fn list(queues: &[&QueueReport], params: &Params) -> Html {
     let paging = Paging::new(queues.len(), params.get("page"));
     html! {
         section.intro { h1 { "Queues (" (queues.len()) ")" } }
@@ -103,7 +103,7 @@ pub fn list(queues: &[&QueueReport], params: &Params) -> Markup {
 }
 
 /// A section with the first of these queues, for the pages of groups and topics. Empty if there are none.
-pub fn queue_section(title: &str, queues: &[&QueueReport]) -> Markup {
+pub fn queue_section(title: &str, queues: &[&QueueReport]) -> Html {
     html! {
         @if !queues.is_empty() {
             section {
@@ -114,7 +114,7 @@ pub fn queue_section(title: &str, queues: &[&QueueReport]) -> Markup {
     }
 }
 
-fn queue_table(queues: &[&QueueReport]) -> Markup {
+fn queue_table(queues: &[&QueueReport]) -> Html {
     html! {
         table.queues {
             thead {

@@ -3,7 +3,7 @@
 use highwater_record_tools::DecodedRecord;
 use highwater_types::units::format_bytes;
 use highwater_types::{TimestampMs, utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::columns::Column;
 use super::forms::resend;
@@ -52,7 +52,7 @@ impl RecordView {
     }
 
     /// A line of a list, which opens when it is clicked.
-    pub fn row(&self, now: TimestampMs, params: &Params) -> Markup {
+    pub fn row(&self, now: TimestampMs, params: &Params) -> Html {
         let page =
             link(&format!("/topics/{}/records/{}/{}", self.topic, self.partition, self.offset), &formats(params));
         html! {
@@ -69,7 +69,7 @@ impl RecordView {
     }
 
     /// The content of one column. `page` is the address of the record's page.
-    fn cell(&self, column: Column, now: TimestampMs, page: &str) -> Markup {
+    fn cell(&self, column: Column, now: TimestampMs, page: &str) -> Html {
         html! {
             @match column {
                 Column::Timestamp => { (time(self.timestamp, now)) }
@@ -87,7 +87,7 @@ impl RecordView {
 
     /// The value, the headers and the rest. `page` is the address of the record's page, which shows more of a long
     /// value.
-    pub fn content(&self, page: Option<&str>) -> Markup {
+    pub fn content(&self, page: Option<&str>) -> Html {
         html! {
             div.content {
                 @if self.value.kind == BytesKind::Null {
@@ -117,7 +117,7 @@ impl RecordView {
     }
 
     /// The page of one record. `asked`: the offset that the address has.
-    pub fn render(&self, asked: i64, now: TimestampMs, params: &Params, may_resend: bool) -> Markup {
+    pub fn render(&self, asked: i64, now: TimestampMs, params: &Params, may_resend: bool) -> Html {
         let list = format!("/topics/{}/records", self.topic);
         let from = |offset: i64| {
             let partition = self.partition.to_string();
@@ -161,7 +161,7 @@ fn formats(params: &Params) -> [(&'static str, &str); 2] {
 }
 
 /// Returns the time of a record without what it has in common with `now`: the date of today.
-fn time(at: TimestampMs, now: TimestampMs) -> Markup {
+fn time(at: TimestampMs, now: TimestampMs) -> Html {
     let full = utc::format(at.get());
     let today = utc::format(now.get());
     let (date, of_day) = full.split_once('T').unwrap_or((&full, ""));
@@ -175,7 +175,7 @@ fn time(at: TimestampMs, now: TimestampMs) -> Markup {
 }
 
 /// The beginning of a key or a value, in one line.
-fn preview(bytes: &ShownBytes) -> Markup {
+fn preview(bytes: &ShownBytes) -> Html {
     html! { @if bytes.kind == BytesKind::Null { span.null { "null" } } @else { span.mono { (bytes.preview) } } }
 }
 

@@ -3,7 +3,7 @@
 use highwater_types::TimestampMs;
 use highwater_types::units::format_thousands;
 use highwater_types::words::count;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::columns::{Column, column_toggles};
 use super::parts::{command, crumbs, rich_text};
@@ -34,7 +34,7 @@ pub struct RecordsView<'a> {
 }
 
 impl RecordsView<'_> {
-    pub fn render(&self) -> Markup {
+    pub fn render(&self) -> Html {
         let path = format!("/topics/{}", self.topic);
         html! {
             section.intro {
@@ -65,7 +65,7 @@ impl RecordsView<'_> {
         }
     }
 
-    fn form(&self) -> Markup {
+    fn form(&self) -> Html {
         let field = |name: &str| self.params.get(name).to_owned();
         html! {
             form.line role="search" {
@@ -97,7 +97,7 @@ impl RecordsView<'_> {
         }
     }
 
-    fn format_choice(&self, label: &str, name: &str) -> Markup {
+    fn format_choice(&self, label: &str, name: &str) -> Html {
         let option = |value: &str, text: &str| {
             html! {
                 option value=(value) selected[self.params.get(name) == value] { (text) }
@@ -134,7 +134,7 @@ impl RecordsView<'_> {
         }
     }
 
-    fn follow_link(&self, path: &str) -> Markup {
+    fn follow_link(&self, path: &str) -> Html {
         let records = format!("{path}/records");
         html! {
             @if self.follows {
@@ -145,7 +145,7 @@ impl RecordsView<'_> {
         }
     }
 
-    fn links(&self, path: &str) -> Markup {
+    fn links(&self, path: &str) -> Html {
         let records = format!("{path}/records");
         let next = if self.is_newest_first { "Older records" } else { "Newer records" };
         html! {

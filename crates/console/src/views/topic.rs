@@ -8,7 +8,7 @@ use highwater_types::units::{format_bytes, format_rate, format_thousands};
 use highwater_types::words::count;
 use highwater_types::{BrokerId, TierStatus};
 use highwater_views::ConfigEntry;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::forms::{TopicActions, change_topic};
 use super::mirrors::topic_note;
@@ -88,7 +88,7 @@ struct Label {
 }
 
 impl TopicView<'_> {
-    pub fn render(&self) -> Markup {
+    pub fn render(&self) -> Html {
         let topic = self.topic;
         let name = topic.name.as_str();
         let path = format!("/topics/{name}");
@@ -141,7 +141,7 @@ impl TopicView<'_> {
         }
     }
 
-    fn lane_table(&self) -> Markup {
+    fn lane_table(&self) -> Html {
         let lengths = self.lanes.iter().filter_map(|lane| lane.offsets.as_ref().ok()).map(|it| it.end - it.start);
         let longest = lengths.max().unwrap_or(0).max(1);
         html! {
@@ -166,7 +166,7 @@ impl TopicView<'_> {
         }
     }
 
-    fn settings(&self) -> Markup {
+    fn settings(&self) -> Html {
         let Some(settings) = &self.settings else {
             return html! { p.empty { "Not authorized: requires DescribeConfigs." } };
         };
@@ -174,7 +174,7 @@ impl TopicView<'_> {
     }
 }
 
-pub(super) fn setting_list(settings: &[&ConfigEntry]) -> Markup {
+pub(super) fn setting_list(settings: &[&ConfigEntry]) -> Html {
     html! {
         table.settings {
             thead { tr { th { "Config" } th { "Value" } th.wide { "Description" } } }
@@ -188,7 +188,7 @@ pub(super) fn setting_list(settings: &[&ConfigEntry]) -> Markup {
 }
 
 impl Lane {
-    fn row(&self, longest: i64) -> Markup {
+    fn row(&self, longest: i64) -> Html {
         let state = &self.state;
         html! {
             tr id={ "partition-" (self.partition) } {
@@ -216,7 +216,7 @@ impl Lane {
 
 impl LaneOffsets {
     /// Draws the partition as a bar. `longest` is the number of offsets of a bar that is as wide as the lane.
-    fn picture(&self, longest: i64) -> Markup {
+    fn picture(&self, longest: i64) -> Html {
         let place = |offset: i64| (offset.clamp(self.start, self.end) - self.start) as f64 / longest as f64 * 100.0;
         let replica = |(index, it): (usize, &LaneReplica)| {
             let label = Label { text: it.broker.to_string(), is_leader: index == 0, is_late: !it.is_in_sync };
@@ -247,7 +247,7 @@ impl LaneOffsets {
     }
 
     /// Says which replicas lack records.
-    fn replica_state(&self) -> Markup {
+    fn replica_state(&self) -> Html {
         let late: Vec<&LaneReplica> = self.replicas.iter().filter(|replica| !replica.is_in_sync).collect();
         html! {
             @if late.is_empty() { span.quiet { "in sync" } }
@@ -265,7 +265,7 @@ impl LaneOffsets {
 }
 
 /// Says how much of a partition is in the bucket, and what is wrong with that.
-fn tier_state(tier: &TierStatus) -> Markup {
+fn tier_state(tier: &TierStatus) -> Html {
     html! {
         div.quiet { (format_bytes(tier.bytes)) " remote" }
         @if let Some(problem) = &tier.problem { div.risk title=(problem.message) { "bucket error" } }
@@ -292,7 +292,7 @@ fn join_marks(mut marks: Vec<(f64, Label)>) -> Vec<Mark> {
 
 impl Mark {
     /// Draws a line from `top` to `bottom`, and its labels at the height `text_y`.
-    fn draw(&self, class: &str, top: u32, bottom: u32, text_y: u32) -> Markup {
+    fn draw(&self, class: &str, top: u32, bottom: u32, text_y: u32) -> Html {
         let anchor = if self.at > LABEL_ROOM { "end" } else { "start" };
         let is_late = self.labels.iter().all(|label| label.is_late);
         html! {

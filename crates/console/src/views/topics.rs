@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use highwater_types::is_internal_topic;
 use highwater_types::units::{format_bytes, format_rate, format_thousands};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{command, or_dash};
 use crate::context::ViewerPermissions;
@@ -83,7 +83,7 @@ pub fn select<'a>(
 }
 
 /// The page with the list. `topics` are all that were selected.
-pub fn list(topics: &[&TopicSummary], params: &Params, may_create: bool) -> Markup {
+pub fn list(topics: &[&TopicSummary], params: &Params, may_create: bool) -> Html {
     let paging = Paging::new(topics.len(), params.get("page"));
     let filter = params.get("filter");
     let order = TopicOrder::parse(params.get("sort"));
@@ -117,14 +117,14 @@ pub fn list(topics: &[&TopicSummary], params: &Params, may_create: bool) -> Mark
 }
 
 /// Links to a topic, and marks it if it is mirrored.
-pub fn topic_link(topic: &TopicSummary) -> Markup {
+pub fn topic_link(topic: &TopicSummary) -> Html {
     html! {
         a href={ "/topics/" (topic.name) } { (topic.name) }
         @if topic.is_mirrored { " " small { "mirrored" } }
     }
 }
 
-fn table(topics: &[&TopicSummary], order: TopicOrder, params: &Params) -> Markup {
+fn table(topics: &[&TopicSummary], order: TopicOrder, params: &Params) -> Html {
     html! {
         table {
             thead {

@@ -3,7 +3,7 @@
 use highwater_client::TransactionDescription;
 use highwater_types::TimestampMs;
 use highwater_types::units::format_duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{command, or_dash};
 use crate::overview::age;
@@ -14,7 +14,7 @@ use crate::params::Params;
 const PARTITIONS_SHOWN_MAX: usize = 5;
 
 /// The page with the transactional ids that the viewer may see. The oldest open transaction is the first.
-pub fn list(transactions: &[TransactionDescription], now: TimestampMs, params: &Params) -> Markup {
+pub fn list(transactions: &[TransactionDescription], now: TimestampMs, params: &Params) -> Html {
     let paging = Paging::new(transactions.len(), params.get("page"));
     let open = transactions.iter().filter(|transaction| transaction.started_at.is_some()).count();
     html! {
@@ -50,7 +50,7 @@ pub fn list(transactions: &[TransactionDescription], now: TimestampMs, params: &
     }
 }
 
-fn row(transaction: &TransactionDescription, now: TimestampMs) -> Markup {
+fn row(transaction: &TransactionDescription, now: TimestampMs) -> Html {
     let open_for = transaction.started_at.map(|at| age(now, at));
     let others = transaction.partitions.len().saturating_sub(PARTITIONS_SHOWN_MAX);
     html! {

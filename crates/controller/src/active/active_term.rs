@@ -10,7 +10,8 @@ use highwater_metadata::{
 };
 use highwater_proto::v1;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, MetadataVersion, TimestampMs};
-use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::rt::WatchReceiver;
 use tokio::time::Instant;
 
 use super::balancing::{self, Balancing};
@@ -183,7 +184,7 @@ impl ActiveTerm {
             let cluster_id = controller.config.settings.cluster_id.clone();
             self.own_commands.push(Proposal::internal(NodeCommand::CreateCluster { cluster_id }));
         }
-        let membership = controller.raft.metrics().borrow().membership_config.clone();
+        let membership = controller.raft.metrics().borrow_watched().membership_config.clone();
         let membership = membership.membership();
         let voters: BTreeSet<ControllerId> = membership.voter_ids().map(ControllerId::new).collect();
         for id in &voters {
@@ -482,21 +483,13 @@ impl ActiveTerm {
     /// broker stops its process when it is told that its metadata belongs to another history.
     async fn confirm_leadership(&mut self, controller: &ActiveLoop) -> Result<(), v1::Error> {
         let timeout = controller.config.commit_timeout();
-        let confirmed = async {
-            loop {
-                match controller.raft.ensure_linearizable().await {
-                    // Raft asks only once.
-                    Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
-                        tokio::time::sleep(Duration::from_millis(controller.config.settings.heartbeat_ms)).await;
-                    }
-                    confirmed => return confirmed,
-                }
-            }
-        };
+        let confirmed = controller.raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex);
         match controller.unless_quorum_is_silent(timeout, confirmed).await {
             Some(Ok(_)) if controller.applied.image().version == self.image.version => Ok(()),
             Some(Ok(_)) => Err(self.adopt_newer_metadata(controller)),
-            Some(Err(RaftError::APIError(_))) => Err(not_active(controller.me, &controller.raft.metrics().borrow())),
+            Some(Err(RaftError::APIError(_))) => {
+                Err(not_active(controller.me, &controller.raft.metrics().borrow_watched()))
+            }
             Some(Err(error)) => Err(v1::Error::new(ErrorCode::ControllerNotAvailable, error.to_string())),
             None => Err(v1::Error::new(
                 ErrorCode::ControllerNotAvailable,
@@ -539,7 +532,7 @@ impl ActiveTerm {
             let leads = |m: &crate::raft::Metrics| {
                 m.state == openraft::ServerState::Leader && m.current_term == self.term && m.running_state.is_ok()
             };
-            let _ = metrics.wait_for(|m| !leads(m)).await;
+            let _ = metrics.wait_until(|m| !leads(m)).await;
         };
         let written = tokio::select! {
             biased;
@@ -559,7 +552,7 @@ impl ActiveTerm {
             }
             Some(Ok(_)) => Err(self.adopt_newer_metadata(controller)),
             Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Err(not_active(controller.me, &controller.raft.metrics().borrow()))
+                Err(not_active(controller.me, &controller.raft.metrics().borrow_watched()))
             }
             Some(Err(error)) => Err(outcome_unknown(&error.to_string())),
             None => Err(outcome_unknown(&format!("no quorum of controllers responded within {timeout:?}"))),

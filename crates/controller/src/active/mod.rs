@@ -30,6 +30,7 @@ use highwater_proto::v1;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, ControllerId, ErrorCode, MetadataVersion};
 use openraft::ServerState;
+use openraft::rt::WatchReceiver;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -96,11 +97,11 @@ impl ActiveLoop {
                 biased;
                 _ = self.stopping.changed() => break,
                 Some(proposal) = self.commands.recv() => {
-                    let error = not_active(self.me, &metrics.borrow());
+                    let error = not_active(self.me, &metrics.borrow_watched());
                     proposal.reject(error);
                     // Rejects all waiting commands together, so that none waits for the others.
                     while let Ok(proposal) = self.commands.try_recv() {
-                        proposal.reject(not_active(self.me, &metrics.borrow()));
+                        proposal.reject(not_active(self.me, &metrics.borrow_watched()));
                     }
                 }
                 Some(_) = self.events.recv() => {}
@@ -117,7 +118,7 @@ impl ActiveLoop {
         self.role.send_replace(Role::Standby);
         self.commands.close();
         while let Some(proposal) = self.commands.recv().await {
-            proposal.reject(not_active(self.me, &metrics.borrow()));
+            proposal.reject(not_active(self.me, &metrics.borrow_watched()));
         }
     }
 
@@ -145,8 +146,7 @@ impl ActiveLoop {
             return !self.log.write_times().is_stalled(Instant::now());
         }
         let silence_max = self.quorum_silence_max();
-        quorum_silence(metrics, &self.log) <= silence_max
-            || is_quorum(membership, &self.peers.followers_within(silence_max))
+        quorum_silence(metrics) <= silence_max || is_quorum(membership, &self.peers.followers_within(silence_max))
     }
 
     /// Waits for `work`, which needs the quorum, however long it takes. Returns `None` if at least `timeout` has
@@ -154,7 +154,7 @@ impl ActiveLoop {
     async fn unless_quorum_is_silent<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
         let silence = async {
             tokio::time::sleep(timeout).await;
-            while self.leading_term(&self.raft.metrics().borrow()).is_some() {
+            while self.leading_term(&self.raft.metrics().borrow_watched()).is_some() {
                 tokio::time::sleep(self.config.lease() / 2).await;
             }
         };

@@ -1,6 +1,6 @@
 //! Decides when to hold an election and when to send a heartbeat, in place of openraft's own timers.
 //!
-//! This adds four things that openraft 0.9 lacks:
+//! It provides:
 //! - **[Keep-alives](super::keep_alive)** while a write or a call takes longer than the heartbeat interval.
 //! - **Pre-vote** (Raft dissertation, 9.6; KIP-996; T20): a controller begins a new term only if a quorum
 //!   agrees that the leader is silent. So a controller that was cut off does not disturb the others when it
@@ -18,7 +18,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use highwater_env::Entropy;
-use openraft::{Membership, ServerState};
+use openraft::rt::WatchReceiver;
+use openraft::{Instant as _, Membership, ServerState};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -83,8 +84,8 @@ pub(crate) struct Elections {
     pub eligibility: VoterEligibility,
     pub contact: LeaderContact,
     pub entropy: Arc<dyn Entropy>,
-    /// A leader counts as dead after a silence of a random length between these two. The shorter one is as long
-    /// as openraft's lease, during which other controllers do not vote.
+    /// A leader counts as dead after a silence of a random length between these two. The shorter one is the lease,
+    /// during which other controllers do not vote.
     pub timeout_min: Duration,
     pub timeout_max: Duration,
     pub check_interval: Duration,
@@ -101,7 +102,7 @@ impl Elections {
         let mut keep_alives = JoinSet::new();
         for check in 0_u64.. {
             tokio::time::sleep(self.check_interval).await;
-            let now = metrics.borrow().clone();
+            let now = metrics.borrow_watched().clone();
             if now.running_state.is_err() {
                 return;
             }
@@ -118,17 +119,19 @@ impl Elections {
                 let _ = self.raft.trigger().heartbeat().await;
             }
             let voters: BTreeSet<u64> = membership.voter_ids().collect();
-            let may_be_elected = voters.contains(&self.me) && !self.eligibility.is_incomplete();
+            // A leader that was removing itself may be the only one with that entry, and has to finish.
+            let was_voter = now.committed_membership_config.voter_ids().any(|id| id == self.me);
+            let may_be_elected = (voters.contains(&self.me) || was_voter) && !self.eligibility.is_incomplete();
             if now.state == ServerState::Leader || !may_be_elected || Instant::now() < not_before {
                 continue;
             }
-            let alone = voters.len() == 1;
+            let alone = voters.iter().eq([&self.me]);
             if !alone && self.contact.silence() < timeout {
                 continue;
             }
             if alone || self.pre_vote(&now, membership).await {
                 // An error means that Raft has stopped, which the loop notices above.
-                let _ = self.raft.trigger().elect().await;
+                let _ = self.raft.trigger().elect(false).await;
                 // If nobody wins, the next attempt begins at another time than those of the other controllers.
                 timeout = self.timeout();
                 not_before = Instant::now() + self.call_timeout + timeout.saturating_sub(self.timeout_min);
@@ -193,14 +196,13 @@ impl Elections {
     }
 }
 
-/// Returns the time since a quorum has acknowledged this leader. Raft does not update its metrics during a write.
-pub(crate) fn quorum_silence(metrics: &Metrics, log: &LogStore) -> Duration {
-    let writing_for = log.write_times().writing_for(Instant::now()).unwrap_or_default();
-    metrics.millis_since_quorum_ack.map_or(Duration::MAX, |ms| Duration::from_millis(ms) + writing_for)
+/// Returns the time since this leader has sent the last message that a quorum has acknowledged.
+pub(crate) fn quorum_silence(metrics: &Metrics) -> Duration {
+    metrics.last_quorum_acked.map_or(Duration::MAX, |sent| sent.elapsed())
 }
 
 pub(crate) fn last_log_id(raft: &Raft) -> Option<LogId> {
-    raft.data_metrics().borrow().last_log
+    raft.data_metrics().borrow_watched().last_log
 }
 
 pub(crate) fn is_quorum(membership: &Membership<u64, ControllerNode>, granted: &BTreeSet<u64>) -> bool {
@@ -223,7 +225,7 @@ pub(crate) fn hand_over_vote(request: &HandOverRequest) -> Vote {
 /// Tells the other voters that this leader stops. The one with the longest log is told last and holds an
 /// election immediately. Returns whether it has agreed.
 pub(crate) async fn hand_over(me: u64, raft: &Raft, peers: &Peers, deadline: Duration) -> bool {
-    let now = raft.metrics().borrow().clone();
+    let now = raft.metrics().borrow_watched().clone();
     if now.state != ServerState::Leader {
         return false;
     }

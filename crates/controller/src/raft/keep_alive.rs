@@ -1,7 +1,7 @@
 //! Keeps a leader or a candidate in its role while Raft's own calls are slow, because of a disk, their size or
 //! distance.
 //!
-//! openraft 0.9 sends nothing while it writes, and only one call at a time to each follower. Longer election timeouts
+//! openraft sends nothing while it writes, and a follower responds only after its own write. Longer election timeouts
 //! would hide that, but delay each failover. So a controller that waits sends keep-alives, which need no disk at either
 //! end. A dead leader sends none, and is replaced as quickly as ever.
 //!

@@ -7,18 +7,19 @@
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_metadata::UnsupportedLevel;
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{AnyError, OptionalSend, RaftLogReader};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{OptionalSend, RaftLogReader};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::keep_alive::WriteTimes;
-use super::{Entry, LogId, StorageError, StorageIOError, StoreError, TypeConfig, Vote, decode};
+use super::{Entry, LogId, StoreError, TypeConfig, Vote, decode};
 use crate::store::{MetaKey, MetaOp, MetaStore, Stored};
 
 /// The most bytes of entries in one message to a follower, unless one entry is larger.
@@ -79,11 +80,11 @@ impl LogStore {
     }
 
     /// Writes `ops`, which have `bytes` bytes, and measures the time until they are durable.
-    async fn write(&self, ops: Vec<MetaOp>, bytes: usize) -> Result<(), StoreError> {
+    async fn write(&self, ops: Vec<MetaOp>, bytes: usize) -> io::Result<()> {
         self.log().writes.begin(bytes, Instant::now());
         let written = self.store.write(ops).await;
         self.log().writes.end(Instant::now());
-        written
+        written.map_err(io::Error::other)
     }
 
     pub(super) fn open(store: Arc<dyn MetaStore>, stored: Stored) -> Result<Self, StoreError> {
@@ -113,14 +114,6 @@ impl LogStore {
         Ok(Self { store, state: Arc::new(Mutex::new(log)) })
     }
 
-    /// Turns the vote with which `controller` was elected back into that of a candidate. Call it before Raft starts.
-    pub(super) fn forget_leadership_of(&self, controller: u64) {
-        let mut log = self.log();
-        if let Some(vote) = log.vote.as_mut().filter(|vote| vote.leader_id.node_id == controller) {
-            vote.committed = false;
-        }
-    }
-
     pub(super) fn purged(&self) -> Option<LogId> {
         self.log().purged
     }
@@ -130,24 +123,24 @@ impl LogStore {
     }
 }
 
-fn encode<T: Serialize>(value: &T) -> Result<Bytes, AnyError> {
-    Ok(serde_json::to_vec(value).map_err(|error| AnyError::new(&error))?.into())
-}
-
-fn write_error(error: &StoreError) -> StorageError {
-    StorageIOError::write_logs(AnyError::new(error)).into()
+fn encode<T: Serialize>(value: &T) -> io::Result<Bytes> {
+    Ok(serde_json::to_vec(value)?.into())
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         Ok(self.log().entries.range(bounds).map(|(_, (entry, _))| entry.clone()).collect())
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.log().vote)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let log = self.log();
         let mut bytes = 0;
         let mut entries = Vec::new();
@@ -170,7 +163,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let log = self.log();
         Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
     }
@@ -179,34 +172,29 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let bytes = encode(vote).map_err(StorageIOError::write)?;
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let bytes = encode(vote)?;
         let ops = vec![MetaOp::Put(MetaKey::Vote, bytes)];
         self.log().newest_vote = Some(*vote);
-        self.write(ops, 0).await.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
+        self.write(ops, 0).await?;
         self.log().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.log().vote)
-    }
-
     /// Does not wait for the disk. If the position is lost, the next start applies fewer entries at first and
     /// learns from the leader that the rest is committed.
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        self.store
-            .write_lazily(vec![MetaOp::Put(MetaKey::Committed, encode(&committed).map_err(StorageIOError::write)?)]);
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.store.write_lazily(vec![MetaOp::Put(MetaKey::Committed, encode(&committed)?)]);
         self.log().committed = committed;
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let log = self.log();
         Ok(log.committed.min(log.last()))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -216,30 +204,28 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let mut ops = Vec::new();
         let mut added = Vec::new();
         for entry in entries {
-            let bytes = encode(&entry).map_err(StorageIOError::write)?;
+            let bytes = encode(&entry)?;
             added.push((entry, bytes.len()));
             ops.push(MetaOp::Put(MetaKey::Log(added[added.len() - 1].0.log_id.index), bytes));
         }
-        self.write(ops, added.iter().map(|(_, bytes)| bytes).sum()).await.map_err(|error| write_error(&error))?;
+        self.write(ops, added.iter().map(|(_, bytes)| bytes).sum()).await?;
         self.log().entries.extend(added.into_iter().map(|entry| (entry.0.log_id.index, entry)));
-        callback.log_io_completed(Ok(()));
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, since: LogId) -> Result<(), StorageError> {
-        self.write(vec![MetaOp::TruncateLog(since.index)], self.bytes()).await.map_err(|error| write_error(&error))?;
-        self.log().entries.split_off(&since.index);
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let since = last.map_or(0, |id| id.index + 1);
+        self.write(vec![MetaOp::TruncateLog(since)], self.bytes()).await?;
+        self.log().entries.split_off(&since);
         Ok(())
     }
 
     /// Removes the entries up to `upto` and stores that position in one atomic write. So a crash can't leave a
     /// log that begins later than the store says.
-    async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
-        let ops = vec![
-            MetaOp::Put(MetaKey::Purged, encode(&Some(upto)).map_err(StorageIOError::write)?),
-            MetaOp::PurgeLog(upto.index),
-        ];
-        self.write(ops, self.bytes()).await.map_err(|error| write_error(&error))?;
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        let ops = vec![MetaOp::Put(MetaKey::Purged, encode(&Some(upto))?), MetaOp::PurgeLog(upto.index)];
+        self.write(ops, self.bytes()).await?;
         let mut log = self.log();
         log.purged = Some(upto);
         log.entries = log.entries.split_off(&(upto.index + 1));

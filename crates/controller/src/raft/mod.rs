@@ -1,5 +1,4 @@
-//! Consensus between the controllers: openraft over gRPC, its storage, and two features that openraft 0.9 lacks
-//! (pre-vote and hand-over of the leadership).
+//! Consensus between the controllers: openraft over gRPC, its storage, and the timing of elections.
 
 mod addresses;
 pub(crate) mod election;
@@ -11,20 +10,21 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod peer;
 mod reach;
-mod runtime;
 pub(crate) mod service;
+mod snapshot_transfer;
 mod state_machine;
 pub(crate) mod stored_image;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use highwater_metadata::Record;
 use highwater_types::MetadataVersion;
+use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use history::{AppliedEntry, EncodedImage};
 pub(crate) use log_store::LogStore;
-pub(crate) use runtime::SeededRuntime;
 pub(crate) use state_machine::{AppliedState, StateMachine};
 
 use crate::store::{MetaStore, StoreError};
@@ -47,6 +47,12 @@ pub struct MetadataChange {
     /// version in another term has a different history of the metadata and must stop (T53).
     pub expected_term: u64,
     pub records: Arc<Vec<Record>>,
+}
+
+impl std::fmt::Display for MetadataChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} records on version {}", self.records.len(), self.expected)
+    }
 }
 
 /// The result of a [`MetadataChange`].
@@ -77,22 +83,22 @@ openraft::declare_raft_types!(
         R = ChangeResult,
         NodeId = u64,
         Node = ControllerNode,
-        Entry = openraft::Entry<TypeConfig>,
-        SnapshotData = std::io::Cursor<Vec<u8>>,
-        Responder = openraft::impls::OneshotResponder<TypeConfig>,
-        AsyncRuntime = SeededRuntime,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig>;
-pub(crate) type Entry = openraft::Entry<TypeConfig>;
-pub(crate) type LogId = openraft::LogId<u64>;
-pub(crate) type Vote = openraft::Vote<u64>;
-pub(crate) type Metrics = openraft::RaftMetrics<u64, ControllerNode>;
-pub(crate) type StorageError = openraft::StorageError<u64>;
-pub(crate) type StorageIOError = openraft::StorageIOError<u64>;
-pub(crate) type StoredMembership = openraft::StoredMembership<u64, ControllerNode>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, ControllerNode>;
-pub(crate) type Snapshot = openraft::Snapshot<TypeConfig>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(crate) type Entry = alias::EntryOf<TypeConfig>;
+pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
+pub(crate) type Vote = alias::VoteOf<TypeConfig>;
+pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
+pub(crate) type MetricsReceiver = alias::WatchReceiverOf<TypeConfig, Metrics>;
+pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
+pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, Bytes>;
+
+/// Returns the id of the entry at `index` that `leader` has written in `term`.
+pub(crate) fn log_id(term: u64, leader: u64, index: u64) -> LogId {
+    LogId::new(openraft::impls::leader_id_adv::LeaderId { term, node_id: leader }, index)
+}
 
 /// Opens the two parts of Raft's storage: its log and its state machine. Fails if the stored data is corrupt.
 pub(crate) async fn open(store: Arc<dyn MetaStore>) -> Result<(LogStore, StateMachine), StoreError> {

@@ -4,22 +4,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::Env;
-use openraft::{SnapshotPolicy, StorageHelper};
+use openraft::SnapshotPolicy;
+use openraft::rt::WatchReceiver;
 
 use super::election::{Elections, LeaderContact};
 use super::leadership::ConfirmedLeadership;
 use super::network::Peers;
 use super::peer::Network;
 use super::service::RaftCalls;
-use super::{AppliedState, LogStore, Raft, SeededRuntime, StateMachine, TypeConfig};
+use super::{AppliedState, LogStore, Raft};
 use crate::bootstrap::Bootstrapper;
 use crate::config::ControllerConfig;
 use crate::eligibility::{VoterEligibility, check_cluster_id};
 use crate::error::StartError;
 use crate::store::MetaStore;
 
-/// The size in bytes of a snapshot's part in one message. Encoded as JSON it is up to four times as large.
-const SNAPSHOT_CHUNK_BYTES: u64 = 512 << 10;
+/// openraft's lease, which never ends in practice. Without it a leader would reject all writes while a round trip or a
+/// write of the followers takes longer than the election timeout. [`RaftCalls`] decides when a controller may vote.
+const ENDLESS_LEASE_MS: u64 = 365 * 24 * 3600 * 1000;
 /// The size of the log from which on it is replaced by a snapshot, however few entries it has. All of it is in memory.
 const LOG_BYTES_MAX: usize = 24 << 20;
 /// The number of log entries that are kept after a snapshot. A controller that was away for a short time then
@@ -47,12 +49,10 @@ impl RaftNode {
     ) -> Result<Self, StartError> {
         crate::conversion::convert(&config, &*store).await?;
         let eligibility = VoterEligibility::open(&config, Arc::clone(&store)).await?;
-        let (mut log, mut machine) = super::open(store).await?;
-        require_election(config.settings.id.get(), &mut log, &mut machine).await?;
+        let (log, machine) = super::open(store).await?;
         let applied = machine.applied();
         let peers = Arc::new(Peers::new(&config, Arc::clone(&env.net), applied.clone()));
         let network = Network::new(Arc::clone(&peers), &config);
-        SeededRuntime::seed(env.entropy.next_u64());
         let raft =
             Raft::new(config.settings.id.get(), Arc::new(raft_config(&config)?), network, log.clone(), machine).await;
         let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
@@ -71,6 +71,7 @@ impl RaftNode {
             raft: self.raft.clone(),
             applied: self.applied.clone(),
             contact: self.contact.clone(),
+            appended: LeaderContact::new(),
             lease: self.config.lease(),
             call_timeout: self.config.call_timeout(),
             cluster_id: self.config.settings.cluster_id.clone().or(self.eligibility.cluster_id().await),
@@ -78,6 +79,7 @@ impl RaftNode {
             log: self.log.clone(),
             peers: Arc::clone(&self.peers),
             leadership: ConfirmedLeadership::default(),
+            snapshot: Default::default(),
         }
     }
 
@@ -109,9 +111,9 @@ impl RaftNode {
                 if log.bytes() <= LOG_BYTES_MAX {
                     continue;
                 }
-                let before = metrics.borrow().snapshot;
+                let before = metrics.borrow_watched().snapshot;
                 let _ = raft.trigger().snapshot().await;
-                let built = metrics.wait_for(|now| now.snapshot > before || now.snapshot >= log.last_log_id());
+                let built = metrics.wait_until(|now| now.snapshot > before || now.snapshot >= log.last_log_id());
                 let Ok(snapshot) = built.await.map(|now| now.snapshot) else { return };
                 let _ = raft.trigger().purge_log(snapshot.map_or(0, |id| id.index)).await;
             }
@@ -130,39 +132,27 @@ impl RaftNode {
     }
 }
 
-/// Makes a former leader win an election before it leads again. openraft would resume its term.
-///
-/// Example: controller 1 leads in term 5, and its volume is snapshotted at entry 90. It commits entry 100, and restarts
-/// from the snapshot. In term 5 it would write another entry 91, which the followers would take for the one they have.
-///
-/// A single voter has no log to compare with. A leader that is removing itself can't be elected, and has to finish.
-async fn require_election(me: u64, log: &mut LogStore, machine: &mut StateMachine) -> Result<(), StartError> {
-    let membership = StorageHelper::<TypeConfig, _, _>::new(&mut *log, machine).get_membership().await;
-    let membership = membership.map_err(|error| StartError::Raft(error.to_string()))?;
-    let voters: Vec<u64> = membership.effective().voter_ids().collect();
-    if voters.len() > 1 && voters.contains(&me) {
-        log.forget_leadership_of(me);
-    }
-    Ok(())
-}
-
 fn raft_config(config: &ControllerConfig) -> Result<openraft::Config, StartError> {
-    let lease_ms = config.settings.election_timeout_max_ms;
     let raft = openraft::Config {
         cluster_name: "highwater".to_owned(),
-        // openraft uses the first as the lease, and requires descending values. The others are the timeouts of its
-        // calls, which `SeededRuntime` ignores.
-        election_timeout_max: lease_ms,
-        election_timeout_min: lease_ms.saturating_sub(1),
-        heartbeat_interval: lease_ms.saturating_sub(2),
+        // openraft uses the first as its lease, and the second as the timeout of a vote. `raft::network` ends each call
+        // after a silence instead. With one value between them, openraft's random numbers have no effect.
+        election_timeout_max: ENDLESS_LEASE_MS,
+        election_timeout_min: ENDLESS_LEASE_MS - 1,
+        heartbeat_interval: config.settings.heartbeat_ms,
+        // Lets a leader refill a controller whose disk was replaced. An empty controller could help to elect a leader
+        // that lacks committed entries, so it does not vote until it has caught up (`crate::eligibility`).
+        allow_log_reversion: Some(true),
         max_payload_entries: 64,
         replication_lag_threshold: config.settings.snapshot_interval_entries + ENTRIES_KEPT,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.settings.snapshot_interval_entries),
-        snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
         max_in_snapshot_log_to_keep: ENTRIES_KEPT.min(config.settings.snapshot_interval_entries),
         // The module `raft::election` decides when to hold an election, and when to send a heartbeat.
         enable_elect: false,
         enable_heartbeat: false,
+        // A former leader starts as a follower. It never resumes its term, in which it could write an index twice after
+        // its volume was restored from a snapshot.
+        enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
     raft.validate().map_err(|error| StartError::Config(error.to_string()))

@@ -3,18 +3,37 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Timeout, Unreachable};
-use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
-    VoteResponse,
-};
-use serde::Serialize;
+use bytes::Bytes;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::network::{CallError, Method, Peers};
-use super::{ControllerNode, TypeConfig};
+use super::snapshot_transfer::{ChunkError, ChunkResponse, OutgoingSnapshot, SnapshotHeader};
+use super::{ControllerNode, Snapshot, TypeConfig, Vote};
 use crate::config::ControllerConfig;
+
+/// The response to AppendEntries. Its JSON is part of the protocol between controllers.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum AppendResponse {
+    /// The follower has stored all entries.
+    Success,
+    /// The follower lacks the entry before the first one.
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for AppendResponse {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+}
 
 /// Creates a [`Peer`] for each controller that openraft wants to call.
 #[derive(Clone)]
@@ -39,7 +58,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &ControllerNode) -> Peer {
-        Peer { network: self.clone(), target, node: node.clone(), has_failed: false }
+        Peer { network: self.clone(), target, node: node.clone(), has_failed: false, snapshot: None }
     }
 }
 
@@ -50,17 +69,19 @@ pub(crate) struct Peer {
     node: ControllerNode,
     /// The last AppendEntries call got no response.
     has_failed: bool,
+    /// The snapshot whose transfer was interrupted.
+    snapshot: Option<OutgoingSnapshot>,
 }
 
-type RpcError<E> = RPCError<u64, ControllerNode, E>;
+type RpcError = RPCError<TypeConfig>;
 
 impl Peer {
-    async fn send<Q: Serialize, A: DeserializeOwned, E: std::error::Error>(
+    async fn send<Q: Serialize, A: DeserializeOwned>(
         &self,
         method: Method,
         action: RPCTypes,
         body: Q,
-    ) -> Result<A, RpcError<E>> {
+    ) -> Result<A, RpcError> {
         let Network { peers, call_timeout, .. } = &self.network;
         let _open = peers.open_call(self.target);
         peers.call(method, self.target, &self.node, body, *call_timeout).await.map_err(|error| match error {
@@ -71,14 +92,35 @@ impl Peer {
             CallError::InvalidMessage(_) => RPCError::Network(NetworkError::new(&error)),
         })
     }
+
+    async fn send_snapshot(&mut self, vote: Vote, snapshot: &Snapshot) -> Result<Vote, RpcError> {
+        let header = SnapshotHeader::of(snapshot);
+        let interrupted = self.snapshot.take().filter(|outgoing| outgoing.header == header);
+        let mut outgoing = interrupted.unwrap_or_else(|| OutgoingSnapshot::new(header));
+        loop {
+            let chunk = outgoing.next_chunk(vote, &snapshot.snapshot);
+            let is_last = chunk.done;
+            match self.send(Method::InstallSnapshot, RPCTypes::InstallSnapshot, chunk).await {
+                Ok(Ok(ChunkResponse { vote: theirs })) if is_last || theirs > vote => return Ok(theirs),
+                Ok(Ok(_)) => outgoing.advance(),
+                Ok(Err(ChunkError::SnapshotMismatch { .. })) => outgoing.rewind(),
+                Err(error) => {
+                    self.snapshot = Some(outgoing);
+                    return Err(error);
+                }
+            }
+        }
+    }
 }
 
-impl RaftNetwork<TypeConfig> for Peer {
+impl RaftNetworkV2<TypeConfig> for Peer {
+    type SnapshotData = Bytes;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RpcError<RaftError<u64>>> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         // Otherwise megabytes would be encoded with each heartbeat, for as long as the controller is down.
         if self.has_failed && !request.entries.is_empty() {
             let vote = request.vote;
@@ -88,34 +130,42 @@ impl RaftNetwork<TypeConfig> for Peer {
                 entries: Vec::new(),
                 leader_commit: None,
             };
-            let _: AppendEntriesResponse<u64> =
-                self.send(Method::AppendEntries, RPCTypes::AppendEntries, empty).await?;
+            let _: AppendResponse = self.send(Method::AppendEntries, RPCTypes::AppendEntries, empty).await?;
         }
+        let (previous, last) = (request.prev_log_id, request.last_log_id());
         let response = self.send(Method::AppendEntries, RPCTypes::AppendEntries, request).await;
         self.has_failed = response.is_err();
-        response
+        match (response?, previous) {
+            (AppendResponse::Success, _) => Ok(Ok(last)),
+            (AppendResponse::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
+            (AppendResponse::Conflict, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (AppendResponse::Conflict, None) => Err(NetworkError::from_string("a conflict before the log").into()),
+        }
     }
 
-    async fn install_snapshot(
+    async fn full_snapshot(
         &mut self,
-        request: InstallSnapshotRequest<TypeConfig>,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, RpcError<RaftError<u64, InstallSnapshotError>>> {
-        let response: Result<_, InstallSnapshotError> =
-            self.send(Method::InstallSnapshot, RPCTypes::InstallSnapshot, request).await?;
-        // The receiver wants the snapshot again from its beginning.
-        response.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, RaftError::APIError(error))))
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            sent = self.send_snapshot(vote, &snapshot) => Ok(SnapshotResponse::new(sent?)),
+        }
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
+        request: VoteRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<VoteResponse<u64>, RpcError<RaftError<u64>>> {
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         self.send(Method::Vote, RPCTypes::Vote, request).await
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.network.heartbeat))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(self.network.heartbeat)))
     }
 }

@@ -9,9 +9,11 @@ use highwater_proto::internal::RaftMessage;
 use highwater_proto::internal::raft_server::Raft as RaftService;
 use highwater_proto::{status_from_error, v1};
 use highwater_types::{ControllerId, ErrorCode, NodeName};
-use openraft::error::{InstallSnapshotError, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest};
-use openraft::{ServerState, Vote};
+use openraft::raft::linearizable_read::LinearizerOption;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::rt::WatchReceiver;
+use openraft::{ReadPolicy, ServerState};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -24,7 +26,9 @@ use super::election::{
 use super::keep_alive::{KeepAliveRequest, KeepAliveResponse};
 use super::leadership::{ConfirmedLeadership, Leadership, LeadershipRequest};
 use super::network::{Envelope, Peers, raft_message};
-use super::{AppliedState, LogId, LogStore, Raft, TypeConfig};
+use super::peer::AppendResponse;
+use super::snapshot_transfer::{ChunkError, ChunkResponse, IncomingSnapshot, SnapshotChunk};
+use super::{AppliedState, LogId, LogStore, Raft, TypeConfig, Vote, log_id};
 use crate::bootstrap::{LogSummary, LogSummaryRequest};
 use crate::eligibility::VoterEligibility;
 
@@ -34,6 +38,8 @@ pub(crate) struct RaftCalls {
     pub raft: Raft,
     pub applied: AppliedState,
     pub contact: LeaderContact,
+    /// The same without votes and keep-alives, which candidates send too. No vote is granted within `lease` of it.
+    pub appended: LeaderContact,
     /// The time for which a leader counts as alive after it was last heard.
     pub lease: Duration,
     /// The silence after which a call to another controller times out.
@@ -44,6 +50,7 @@ pub(crate) struct RaftCalls {
     pub log: LogStore,
     pub peers: Arc<Peers>,
     pub leadership: ConfirmedLeadership,
+    pub snapshot: Mutex<IncomingSnapshot>,
 }
 
 /// A log index that no log ever reaches.
@@ -116,7 +123,7 @@ impl RaftCalls {
 }
 
 /// Fails if a vote belongs to another controller than the one that has sent it. Its certificate names only the sender.
-fn check_vote(from: u64, vote: &Vote<u64>) -> Result<(), Status> {
+fn check_vote(from: u64, vote: &Vote) -> Result<(), Status> {
     let owner = vote.leader_id.node_id;
     if owner == from {
         return Ok(());
@@ -154,18 +161,19 @@ impl RaftService for RaftCalls {
         self.check_leader(from, request.vote.leader_id.term).await?;
         self.eligibility.note_leader_commit(request.leader_commit);
         // Raft may be busy with a write.
-        if request.vote == self.raft.metrics().borrow().vote {
+        if request.vote == self.raft.metrics().borrow_watched().vote {
             self.contact.restart();
         }
-        let result = self.raft.append_entries(request).await.map_err(|error| stopped(&error))?;
-        if !matches!(result, AppendEntriesResponse::HigherVote(_)) {
+        let result = AppendResponse::from(self.raft.append_entries(request).await.map_err(|error| stopped(&error))?);
+        if !matches!(result, AppendResponse::HigherVote(_)) {
             self.contact.restart();
+            self.appended.restart();
         }
         reply(&result)
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let (from, request) = self.open_envelope::<VoteRequest<u64>>(request)?;
+        let (from, request) = self.open_envelope::<VoteRequest<TypeConfig>>(request)?;
         check_vote(from, &request.vote)?;
         self.peers.check_feature_level(from).map_err(status_from_error)?;
         if request.vote.committed {
@@ -176,6 +184,9 @@ impl RaftService for RaftCalls {
                 format!("controller {} has no metadata, and votes once a leader has sent it everything", self.me);
             return Err(reject(ErrorCode::Conflict, message));
         }
+        // openraft's lease never ends by itself. It yields to a transfer from the leader that this controller follows.
+        let leadership_transfer_from = self.log.newest_vote().filter(|_| self.appended.silence() >= self.lease);
+        let request = VoteRequest { leadership_transfer_from, ..request };
         let result = self.raft.vote(request).await.map_err(|error| stopped(&error))?;
         if result.vote_granted {
             // Gives the candidate time to become the leader, before this controller asks for votes itself.
@@ -185,28 +196,35 @@ impl RaftService for RaftCalls {
     }
 
     async fn install_snapshot(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let (from, request) = self.open_envelope::<InstallSnapshotRequest<TypeConfig>>(request)?;
+        let (from, request) = self.open_envelope::<SnapshotChunk>(request)?;
         check_vote(from, &request.vote)?;
         if !request.vote.committed {
             return Err(invalid("a snapshot from a controller that was not elected"));
         }
         self.check_leader(from, request.vote.leader_id.term).await?;
         // A snapshot that ends at an applied index, but in another term, contradicts committed entries.
-        // openraft 0.9 would install it (openraft #1892).
-        let applied = self.raft.data_metrics().borrow().last_applied;
+        let applied = self.raft.data_metrics().borrow_watched().last_applied;
         if let (Some(applied), Some(snapshot)) = (applied, request.meta.last_log_id)
             && snapshot > applied
             && snapshot.index <= applied.index
         {
             return Err(invalid(format!("a snapshot at {snapshot} contradicts what is committed here at {applied}")));
         }
-        self.contact.restart();
-        let result: Result<_, InstallSnapshotError> = match self.raft.install_snapshot(request).await {
-            Ok(response) => Ok(response),
-            Err(RaftError::APIError(error)) => Err(error),
-            Err(RaftError::Fatal(error)) => return Err(stopped(&error)),
-        };
-        reply(&result)
+        let mut vote = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(|error| stopped(&error))?;
+        if request.vote >= vote {
+            self.contact.restart();
+            let leader = request.vote;
+            let added = self.snapshot.lock().add(request);
+            match added {
+                Ok(Some(snapshot)) => {
+                    let installed = self.raft.install_full_snapshot(leader, snapshot).await;
+                    vote = installed.map_err(|error| stopped(&error))?.vote;
+                }
+                Ok(None) => {}
+                Err(error) => return reply(&Err::<ChunkResponse, _>(error)),
+            }
+        }
+        reply(&Ok::<_, ChunkError>(ChunkResponse { vote }))
     }
 
     async fn keep_alive(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -229,10 +247,10 @@ impl RaftService for RaftCalls {
         self.peers.check_feature_level(from).map_err(status_from_error)?;
         let (leads, term) = {
             let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             // A leader that has just restarted may have been replaced meanwhile. It does not count as leading
             // until its quorum has responded.
-            let followed = quorum_silence(&metrics, &self.log) <= self.lease;
+            let followed = quorum_silence(&metrics) <= self.lease;
             (metrics.state == ServerState::Leader && followed, metrics.current_term)
         };
         tracing::debug!(
@@ -251,29 +269,26 @@ impl RaftService for RaftCalls {
 
     async fn hand_over(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let (from, request) = self.open_envelope::<HandOverRequest>(request)?;
-        let vote = {
+        let leader = {
             let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             if metrics.current_leader != Some(from) || metrics.vote.leader_id.term != request.term {
                 return Err(invalid(format!("controller {from} does not lead in term {}", request.term)));
             }
             if !metrics.membership_config.voter_ids().any(|id| id == request.successor) {
                 return Err(invalid(format!("controller {} does not vote", request.successor)));
             }
-            hand_over_vote(&request)
+            metrics.vote
         };
-        // openraft 0.9 has no message for a hand-over. These entries can't follow any log, so they are rejected,
-        // but the vote that comes with them is accepted first.
-        let unreachable_position = LogId::new(openraft::CommittedLeaderId::new(u64::MAX, request.successor), INDEX_MAX);
-        let hand_over = AppendEntriesRequest {
-            vote,
-            prev_log_id: Some(unreachable_position),
-            entries: Vec::new(),
-            leader_commit: None,
+        // The vote is stored whatever the logs are. It elects nobody, because no candidate gets the response.
+        let hand_over = VoteRequest {
+            vote: hand_over_vote(&request),
+            last_log_id: Some(log_id(u64::MAX, request.successor, INDEX_MAX)),
+            leadership_transfer_from: Some(leader),
         };
-        self.raft.append_entries(hand_over).await.map_err(|error| stopped(&error))?;
+        self.raft.vote(hand_over).await.map_err(|error| stopped(&error))?;
         if request.successor == self.me && !self.eligibility.is_incomplete() {
-            self.raft.trigger().elect().await.map_err(|error| stopped(&error))?;
+            self.raft.trigger().elect(false).await.map_err(|error| stopped(&error))?;
         } else {
             self.contact.restart();
         }
@@ -292,8 +307,9 @@ impl RaftService for RaftCalls {
         let (_, LeadershipRequest { term }) = self.open_envelope(request)?;
         // This asks the other controllers, and succeeds if a majority responds. The controller that wants the
         // confirmation does not respond, so it does not count.
-        let is_followed = self.raft.get_read_log_id().await.is_ok();
-        reply(&Leadership { is_confirmed: is_followed && self.raft.metrics().borrow().current_term == term })
+        let read = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(self.call_timeout);
+        let is_followed = self.raft.get_read_log_id(read).await.is_ok();
+        reply(&Leadership { is_confirmed: is_followed && self.raft.metrics().borrow_watched().current_term == term })
     }
 }
 
@@ -304,7 +320,7 @@ mod tests {
     use super::*;
 
     fn id(term: u64, index: u64) -> LogId {
-        LogId::new(openraft::CommittedLeaderId::new(term, 1), index)
+        log_id(term, 1, index)
     }
 
     fn request(prev: Option<LogId>, entries: &[LogId]) -> AppendEntriesRequest<TypeConfig> {

@@ -4,20 +4,22 @@
 //! writes nothing.
 
 use parking_lot::{Mutex, MutexGuard};
-use std::io::Cursor;
+use std::io;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use futures::{Stream, TryStreamExt};
 use highwater_metadata::{ClusterImage, ReplayError};
 use highwater_types::MetadataVersion;
-use openraft::storage::RaftStateMachine;
-use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
 use super::history::{AppliedEntry, EncodedImage, RecordHistory};
+use super::snapshot_transfer::SnapshotHeader;
 use super::{
-    ChangeResult, Entry, LogId, MetadataChange, Snapshot, SnapshotMeta, StorageError, StorageIOError, StoreError,
-    StoredMembership, TypeConfig, decode, stored_image,
+    ChangeResult, Entry, LogId, MetadataChange, Snapshot, SnapshotMeta, StoreError, StoredMembership, TypeConfig,
+    decode, stored_image,
 };
 use crate::store::{MetaKey, MetaOp, MetaStore};
 
@@ -85,12 +87,12 @@ struct StoredSnapshot {
 
 impl StoredSnapshot {
     fn to_raft(&self) -> Snapshot {
-        Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(self.image.to_vec())) }
+        Snapshot { meta: self.meta.clone(), snapshot: self.image.clone() }
     }
 
     /// Encodes the snapshot: one line of JSON with its position, and then the [image](stored_image).
-    fn to_bytes(&self) -> Result<Bytes, AnyError> {
-        let mut bytes = serde_json::to_vec(&self.meta).map_err(|error| AnyError::new(&error))?;
+    fn to_bytes(&self) -> io::Result<Bytes> {
+        let mut bytes = serde_json::to_vec(&SnapshotHeader::of(&self.to_raft()))?;
         bytes.push(b'\n');
         bytes.extend_from_slice(&self.image);
         Ok(bytes.into())
@@ -137,11 +139,11 @@ impl StateMachine {
     /// Example: the metadata directory of this controller was restored from an old backup, or it has entries that
     /// the quorum never committed. Version 250 here then has other records than version 250 of the quorum.
     /// Applying more entries would give a wrong image, so the controller stops.
-    fn check_history(&self, change: &MetadataChange) -> Result<(), AnyError> {
+    fn check_history(&self, change: &MetadataChange) -> io::Result<()> {
         if !self.image.lacks(change.expected, change.expected_term) {
             return Ok(());
         }
-        Err(AnyError::error(format!(
+        Err(io::Error::other(format!(
             "this controller's metadata (version {}) has diverged from that of the quorum (version {}): the \
              directory of one of them was replaced by an older copy. To continue with the quorum's metadata, empty \
              this controller's directory and start it. Keep a copy of the directory in case topics are missing",
@@ -149,8 +151,29 @@ impl StateMachine {
         )))
     }
 
+    /// Applies one entry. Readers see its effect after [`Self::publish`].
+    pub(super) fn apply_entry(&mut self, entry: Entry) -> io::Result<ChangeResult> {
+        let mut result = ChangeResult { accepted: true, version: self.image.version };
+        match entry.payload {
+            EntryPayload::Normal(change) => {
+                self.check_history(&change)?;
+                result = self.apply_change(&change)?;
+            }
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(members) => self.membership = StoredMembership::new(Some(entry.log_id), members),
+        }
+        self.position = Some(entry.log_id);
+        Ok(result)
+    }
+
+    pub(super) fn publish(&self) {
+        if self.published.borrow().version != self.image.version {
+            self.published.send_replace(Arc::clone(&self.image));
+        }
+    }
+
     /// Applies a change, if it was decided on the current version. Fails if this build is too old for it.
-    fn apply_change(&mut self, change: &MetadataChange) -> Result<ChangeResult, AnyError> {
+    fn apply_change(&mut self, change: &MetadataChange) -> io::Result<ChangeResult> {
         let accepted = change.records.is_empty() || change.expected == self.image.version;
         if accepted && !change.records.is_empty() {
             // The records are applied to a copy, so that a record which does not fit leaves no half-changed
@@ -163,7 +186,7 @@ impl StateMachine {
                     self.image = Arc::new(image);
                 }
                 // Newer controllers apply these records, so this one must not go on without them.
-                Err(ReplayError::Unsupported(error)) => return Err(AnyError::error(error)),
+                Err(ReplayError::Unsupported(error)) => return Err(io::Error::other(error)),
                 // All controllers get the same error here and ignore the same records, so their images stay
                 // equal.
                 Err(error) => {
@@ -177,38 +200,28 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = Bytes;
     type SnapshotBuilder = SnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.position, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ChangeResult>, StorageError>
+    /// Responds only after the image is published, because the proposer reads it next.
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut outcomes = Vec::new();
-        for entry in entries {
-            if let EntryPayload::Normal(change) = &entry.payload {
-                self.check_history(change).map_err(|error| StorageIOError::apply(entry.log_id, error))?;
-            }
-            self.position = Some(entry.log_id);
-            outcomes.push(match entry.payload {
-                EntryPayload::Normal(change) => {
-                    self.apply_change(&change).map_err(|error| StorageIOError::apply(entry.log_id, error))?
-                }
-                EntryPayload::Blank => ChangeResult { accepted: true, version: self.image.version },
-                EntryPayload::Membership(membership) => {
-                    self.membership = StoredMembership::new(Some(entry.log_id), membership);
-                    ChangeResult { accepted: true, version: self.image.version }
-                }
-            });
+        let mut responses = Vec::new();
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let result = self.apply_entry(entry)?;
+            responses.extend(responder.map(|responder| (responder, result)));
         }
-        if self.published.borrow().version != self.image.version {
-            self.published.send_replace(Arc::clone(&self.image));
+        self.publish();
+        for (responder, result) in responses {
+            responder.send(result);
         }
-        Ok(outcomes)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -221,23 +234,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
-        let snapshot_error = |error: AnyError| StorageIOError::read_snapshot(Some(meta.signature()), error);
-        let received = StoredSnapshot { meta: meta.clone(), image: snapshot.into_inner().into() };
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> io::Result<()> {
+        let received = StoredSnapshot { meta: meta.clone(), image: snapshot };
         // The received image is parsed before anything is written, so that a corrupt snapshot does not replace
         // a good one (T43).
-        let image = stored_image::decode(&received.image).map_err(|error| snapshot_error(AnyError::new(&error)))?;
+        let image = stored_image::decode(&received.image).map_err(io::Error::other)?;
         let mut current = self.snapshot.lock().await;
-        let ops = vec![MetaOp::Put(MetaKey::Snapshot, received.to_bytes().map_err(snapshot_error)?)];
-        self.store.write(ops).await.map_err(|error| snapshot_error(AnyError::new(&error)))?;
+        let ops = vec![MetaOp::Put(MetaKey::Snapshot, received.to_bytes()?)];
+        self.store.write(ops).await.map_err(io::Error::other)?;
         *lock(&self.history) = RecordHistory::beginning_at(image.version);
         self.image = Arc::new(image);
         self.position = meta.last_log_id;
@@ -247,7 +251,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.snapshot.lock().await.as_ref().map(StoredSnapshot::to_raft))
     }
 }
@@ -262,22 +266,18 @@ pub struct SnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
-        let position = self.position.map_or_else(|| "empty".to_owned(), |id| format!("{}-{}", id.leader_id, id.index));
-        let meta = SnapshotMeta {
-            last_log_id: self.position,
-            last_membership: self.membership.clone(),
-            snapshot_id: format!("{position}-{}", self.image.version),
-        };
+    type SnapshotData = Bytes;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let meta = SnapshotMeta { last_log_id: self.position, last_membership: self.membership.clone() };
         let mut current = self.snapshot.lock().await;
         if let Some(newer) = current.as_ref().filter(|current| current.meta.last_log_id > self.position) {
             return Ok(newer.to_raft());
         }
-        let image = stored_image::encode(&self.image).map_err(|error| StorageIOError::write(AnyError::new(&error)))?;
+        let image = stored_image::encode(&self.image).map_err(io::Error::other)?;
         let built = StoredSnapshot { meta, image };
-        let ops = vec![MetaOp::Put(MetaKey::Snapshot, built.to_bytes().map_err(StorageIOError::write)?)];
-        let written = self.store.write(ops).await;
-        written.map_err(|error| StorageIOError::write_snapshot(Some(built.meta.signature()), AnyError::new(&error)))?;
+        let ops = vec![MetaOp::Put(MetaKey::Snapshot, built.to_bytes()?)];
+        self.store.write(ops).await.map_err(io::Error::other)?;
         let snapshot = built.to_raft();
         *current = Some(built);
         Ok(snapshot)

@@ -1,14 +1,14 @@
 //! Runs openraft's conformance suite on both stores, and tests what a crash leaves behind.
 
 use std::collections::BTreeSet;
-use std::io::{Cursor, Write as _};
+use std::io::{self, Write as _};
 use std::sync::Arc;
 
 use highwater_metadata::Record;
 use highwater_types::{ControllerId, FeatureLevel, MetadataVersion, TimestampMs};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::testing::{StoreBuilder, Suite};
-use openraft::{CommittedLeaderId, EntryPayload, RaftLogReader, RaftSnapshotBuilder};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder};
 
 use super::*;
 use crate::store::{MemStore, MetaKey, MetaOp, SledStore};
@@ -16,7 +16,7 @@ use crate::store::{MemStore, MetaKey, MetaOp, SledStore};
 struct InSled;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for InSled {
-    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, StateMachine), openraft::StorageError<TypeConfig>> {
         let directory = tempfile::tempdir().unwrap();
         let store: Arc<dyn MetaStore> = Arc::new(SledStore::open(directory.path()).unwrap());
         let (log, machine) = open(store).await.unwrap();
@@ -27,24 +27,24 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for InS
 struct InMemory;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, ()> for InMemory {
-    async fn build(&self) -> Result<((), LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<((), LogStore, StateMachine), openraft::StorageError<TypeConfig>> {
         let (log, machine) = open(Arc::new(MemStore::default())).await.unwrap();
         Ok(((), log, machine))
     }
 }
 
-#[test]
-fn the_store_on_sled_passes_openrafts_conformance_suite() {
-    Suite::test_all(InSled).unwrap();
+#[tokio::test]
+async fn the_store_on_sled_passes_openrafts_conformance_suite() {
+    Suite::test_all(InSled).await.unwrap();
 }
 
-#[test]
-fn the_store_in_memory_passes_openrafts_conformance_suite() {
-    Suite::test_all(InMemory).unwrap();
+#[tokio::test]
+async fn the_store_in_memory_passes_openrafts_conformance_suite() {
+    Suite::test_all(InMemory).await.unwrap();
 }
 
 fn id(term: u64, index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(term, 1), index)
+    log_id(term, 1, index)
 }
 
 /// Returns an entry that creates the cluster. It is valid on an empty image only.
@@ -54,6 +54,12 @@ fn bootstrap(index: u64, cluster_id: &str) -> Entry {
     Entry { log_id: id(1, index), payload: EntryPayload::Normal(change) }
 }
 
+fn apply<const N: usize>(machine: &mut StateMachine, entries: [Entry; N]) -> io::Result<Vec<ChangeResult>> {
+    let results = entries.into_iter().map(|entry| machine.apply_entry(entry)).collect();
+    machine.publish();
+    results
+}
+
 fn blank(term: u64, index: u64) -> Entry {
     Entry { log_id: id(term, index), payload: EntryPayload::Blank }
 }
@@ -61,7 +67,7 @@ fn blank(term: u64, index: u64) -> Entry {
 #[tokio::test]
 async fn a_change_decided_on_an_older_version_has_no_effect() {
     let (_, mut machine) = open(Arc::new(MemStore::default())).await.unwrap();
-    let outcomes = machine.apply([bootstrap(1, "first"), bootstrap(2, "second")]).await.unwrap();
+    let outcomes = apply(&mut machine, [bootstrap(1, "first"), bootstrap(2, "second")]).unwrap();
     assert!(outcomes[0].accepted && !outcomes[1].accepted);
     let image = machine.applied().image();
     assert_eq!((image.cluster_id.as_str(), image.version), ("first", MetadataVersion::new(1)));
@@ -83,10 +89,10 @@ async fn a_controller_with_another_history_of_the_metadata_stops_instead_of_appl
         entry(index, expected, term, Record::ProducerIdsAllocated { next: highwater_types::ProducerId::new(9) })
     };
     let (_, mut machine) = open(Arc::new(MemStore::default())).await.unwrap();
-    let outcomes = machine.apply([begins(1, 7), goes_on(2, 1, 7), goes_on(3, 1, 7)]).await.unwrap();
+    let outcomes = apply(&mut machine, [begins(1, 7), goes_on(2, 1, 7), goes_on(3, 1, 7)]).unwrap();
     assert!(outcomes[1].accepted && !outcomes[2].accepted, "an older version of the same history is rejected as ever");
     for other in [goes_on(4, 2, 8), goes_on(4, 3, 7)] {
-        let error = machine.apply([other]).await.unwrap_err();
+        let error = apply(&mut machine, [other]).unwrap_err();
         assert!(error.to_string().contains("has diverged"), "{error}");
     }
     assert_eq!(machine.applied().image().version, MetadataVersion::new(2));
@@ -100,7 +106,7 @@ async fn a_controller_neither_applies_nor_opens_metadata_of_a_higher_feature_lev
     let store = Arc::new(MemStore::default());
     let (_, mut machine) = open(store.clone()).await.unwrap();
     let entry = Entry { log_id: id(1, 1), payload: EntryPayload::Normal(change) };
-    let error = machine.apply([entry.clone()]).await.unwrap_err();
+    let error = apply(&mut machine, [entry.clone()]).unwrap_err();
     assert!(error.to_string().contains("newer build"), "{error}");
 
     let position = serde_json::to_string(&SnapshotMeta::default()).unwrap();
@@ -133,7 +139,7 @@ async fn a_crash_loses_neither_votes_nor_entries_that_were_acknowledged() {
     log.save_vote(&Vote::new(3, 1)).await.unwrap();
     log.blocking_append([bootstrap(0, "c"), blank(3, 1), blank(3, 2)]).await.unwrap();
     log.save_committed(Some(id(3, 1))).await.unwrap();
-    machine.apply([bootstrap(0, "c"), blank(3, 1)]).await.unwrap();
+    apply(&mut machine, [bootstrap(0, "c"), blank(3, 1)]).unwrap();
     store.crash(0);
 
     let (mut log, machine) = open(store).await.unwrap();
@@ -150,9 +156,9 @@ async fn a_crash_loses_neither_votes_nor_entries_that_were_acknowledged() {
 async fn an_older_snapshot_never_replaces_a_newer_one() {
     let store = Arc::new(MemStore::default());
     let (_, mut machine) = open(store.clone()).await.unwrap();
-    machine.apply([bootstrap(0, "c")]).await.unwrap();
+    apply(&mut machine, [bootstrap(0, "c")]).unwrap();
     let mut slow = machine.get_snapshot_builder().await;
-    machine.apply([blank(2, 1), blank(2, 2)]).await.unwrap();
+    apply(&mut machine, [blank(2, 1), blank(2, 2)]).unwrap();
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     slow.build_snapshot().await.unwrap();
     let (_, mut machine) = open(store).await.unwrap();
@@ -163,9 +169,9 @@ async fn an_older_snapshot_never_replaces_a_newer_one() {
 async fn a_corrupt_snapshot_does_not_replace_the_current_one() {
     let store = Arc::new(MemStore::default());
     let (_, mut machine) = open(store.clone()).await.unwrap();
-    machine.apply([bootstrap(0, "c")]).await.unwrap();
+    apply(&mut machine, [bootstrap(0, "c")]).unwrap();
     let meta = SnapshotMeta { last_log_id: Some(id(9, 9)), ..SnapshotMeta::default() };
-    let garbage = Box::new(Cursor::new(b"{\"version\":".to_vec()));
+    let garbage = Bytes::from_static(b"{\"version\":");
     assert!(machine.install_snapshot(&meta, garbage).await.is_err());
     assert_eq!(machine.applied().image().cluster_id, "c");
     assert_eq!(store.load().await.unwrap().snapshot, None);
@@ -200,7 +206,7 @@ fn entry_op(entry: &Entry) -> MetaOp {
 async fn brokers_that_are_a_little_behind_get_a_delta_and_others_a_snapshot() {
     let (_, mut machine) = open(Arc::new(MemStore::default())).await.unwrap();
     let applied = machine.applied();
-    machine.apply([bootstrap(0, "c")]).await.unwrap();
+    apply(&mut machine, [bootstrap(0, "c")]).unwrap();
     let entries = applied.entries_since(MetadataVersion::ZERO).unwrap();
     assert_eq!((entries.len(), entries[0].to()), (1, MetadataVersion::new(1)));
     assert!(applied.entries_since(MetadataVersion::new(1)).unwrap().is_empty());

@@ -18,6 +18,7 @@ use highwater_proto::internal::{
 };
 use highwater_proto::{status_from_error, v1};
 use highwater_types::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, MetadataVersion, NodeName};
+use openraft::rt::WatchReceiver;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -83,7 +84,7 @@ impl ControllerCalls {
         let role = *self.role.borrow();
         match role {
             Role::Active { .. } => Ok(role),
-            Role::Standby => Err(reject(not_active(self.me, &self.raft.metrics().borrow()))),
+            Role::Standby => Err(reject(not_active(self.me, &self.raft.metrics().borrow_watched()))),
         }
     }
 
@@ -241,7 +242,7 @@ impl ControllerService for ControllerCalls {
         _request: Request<DescribeQuorumRequest>,
     ) -> Result<Response<DescribeQuorumResponse>, Status> {
         self.check_active()?;
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
         let matched: BTreeMap<u64, u64> =
             metrics.replication.iter().flatten().filter_map(|(id, at)| Some((*id, at.as_ref()?.index))).collect();

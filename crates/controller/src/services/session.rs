@@ -8,6 +8,7 @@ use highwater_proto::internal::controller_message::Message as ToBroker;
 use highwater_proto::internal::{BrokerMessage, ControllerMessage, HeartbeatAck};
 use highwater_proto::v1;
 use highwater_types::{BrokerEpoch, BrokerId, ControllerId, ErrorCode};
+use openraft::rt::WatchReceiver;
 use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
 
@@ -71,7 +72,7 @@ impl BrokerSession {
                 biased;
                 changed = self.role.changed() => {
                     if changed.is_err() || *self.role.borrow() != self.activation {
-                        return Err(SessionEnded(Some(not_active(self.me, &self.raft.metrics().borrow()))));
+                        return Err(SessionEnded(Some(not_active(self.me, &self.raft.metrics().borrow_watched()))));
                     }
                 }
                 message = inbound.message() => match message {

@@ -127,6 +127,10 @@ impl Quorum {
     /// Starts a controller again with its old store.
     pub async fn restart(&mut self, id: u64) {
         let store = open(self.directories[&id].path()).await;
+        self.restart_on(id, store).await;
+    }
+
+    pub async fn restart_on(&mut self, id: u64, store: Arc<dyn MetaStore>) {
         let deadline = Instant::now() + DEADLINE;
         let handle = loop {
             match Controller::start(self.config(id), self.env[&id].clone(), Arc::clone(&store)).await {
@@ -375,8 +379,10 @@ impl FakeBroker {
 
     /// Waits until the controller has unfenced the broker.
     pub async fn until_unfenced(&mut self) {
-        let id = BrokerId::new(self.id);
-        self.live_until(false, |_, image| image.is_unfenced(id).then_some(())).await.expect("a live stream");
+        let (id, known) = (BrokerId::new(self.id), self.known);
+        // The metadata arrives in pieces, and an earlier one can show the previous process as unfenced.
+        let is_unfenced = |image: &ClusterImage| image.version.get() >= known && image.is_unfenced(id);
+        self.live_until(false, |_, image| is_unfenced(image).then_some(())).await.expect("a live stream");
     }
 }
 

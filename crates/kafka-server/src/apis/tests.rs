@@ -49,8 +49,7 @@ fn bytes(bytes: &'static [u8]) -> Bytes {
 /// has.
 fn check_layout<M: Encodable + Decodable>(key: ApiKey, build: impl Fn(i16) -> M) {
     let api = APIS.iter().find(|api| api.key == key).expect("the API is in the table");
-    // The tests of the APIs themselves cover the versions that the crate lacks.
-    for version in api.first..=api.last.min(key.valid_versions().max) {
+    for version in api.first..=api.last {
         let mut bytes = BytesMut::new();
         build(version).encode(&mut bytes, version).unwrap_or_else(|error| panic!("{key:?} {version}: {error}"));
         let length = api.layout.check(version, &bytes);
@@ -285,7 +284,10 @@ fn the_layouts_of_transactions_match() {
         let request = TxnOffsetCommitRequest::default().with_topics(vec![topic.with_partitions(vec![partition])]);
         match version {
             ..3 => request,
-            _ => request.with_generation_id(3).with_member_id(text("m")).with_group_instance_id(Some(text("i"))),
+            _ => request
+                .with_generation_id_or_member_epoch(3)
+                .with_member_id(text("m"))
+                .with_group_instance_id(Some(text("i"))),
         }
     });
     check_layout(ApiKey::WriteTxnMarkers, |_| {
@@ -441,14 +443,9 @@ fn the_table_is_sorted_by_key_and_has_only_versions_that_can_be_decoded() {
     keys.dedup();
     assert!(keys.is_sorted(), "the keys are not sorted: {keys:?}");
     assert_eq!(keys.len(), SUPPORTED.len());
-    let by_hand = [share::FETCH, share::ACKNOWLEDGE, share::DESCRIBE_OFFSETS];
     for api in SUPPORTED {
         let known = ApiKey::try_from(api.key).expect("the crate knows the key").valid_versions();
-        let is_coded_by_hand = by_hand.iter().any(|row| row.key as i16 == api.key);
-        assert!(
-            known.min <= api.first && (api.last <= known.max || is_coded_by_hand),
-            "{api:?}, but the crate decodes {known}"
-        );
+        assert!(known.min <= api.first && api.last <= known.max, "{api:?}, but the crate decodes {known}");
     }
 }
 

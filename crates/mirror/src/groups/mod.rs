@@ -108,7 +108,7 @@ impl ListedGroup {
 
 pub(crate) async fn run(mirror: Arc<RunningMirror>) {
     let mut early_pause = CATCH_UP_INTERVAL;
-    for round in 0_u64.. {
+    for round in 0..u64::MAX {
         let began = Instant::now();
         let interval = mirror.broker.refresh_interval();
         let pause = if Box::pin(copy_all(&mirror, Scope::Routine)).await || round < EARLY_ROUNDS.into() {

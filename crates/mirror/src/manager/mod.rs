@@ -52,7 +52,7 @@ async fn follow_topics(mirror: &RunningMirror) {
     let mut missing = BTreeSet::new();
     // The previous manager may only be paused.
     let mut needs_epoch = true;
-    for round in 0.. {
+    for round in 0..usize::MAX {
         let next_round = sleep(mirror.broker.refresh_interval());
         if mirror.has_configs_in_flight.swap(false, Ordering::Relaxed) || needs_epoch {
             needs_epoch = mirror.raise_config_epoch().await.is_err();

@@ -27,7 +27,7 @@ pub(crate) async fn run(partitions: Arc<Partitions>, metrics: Arc<ReplicaMetrics
     let mut interval = every(PERIOD);
     let mut appended = None;
     let mut ended = ProducerGeneration::default();
-    for number in 1.. {
+    for number in 1..u32::MAX {
         interval.tick().await;
         let now_appended = Some(metrics.topics.bytes_in() + metrics.replica_bytes_in.get());
         if std::mem::replace(&mut appended, now_appended) == now_appended && number % IDLE_GENERATIONS != 0 {

@@ -29,7 +29,7 @@ impl ProxyNet {
             names.into_iter().find_map(find).map_or("", |(_, value)| value)
         };
         let url = variable(["https_proxy", "HTTPS_PROXY"]);
-        let parsed = Matcher::builder().https(url).build().intercept(&Uri::from_static("https://store"));
+        let parsed = Matcher::builder().https(url).build_lossy().intercept(&Uri::from_static("https://store"));
         if !url.is_empty() && parsed.is_none_or(|proxy| proxy.uri().scheme_str() != Some("http")) {
             // The value is not repeated, because it can have a password.
             return Err("HTTPS_PROXY is not a URL such as http://proxy.example.org:3128".to_owned());
@@ -37,7 +37,7 @@ impl ProxyNet {
         let exceptions = variable(["no_proxy", "NO_PROXY"]);
         // The matcher does not apply `*` to IP addresses.
         let url = if exceptions.trim() == "*" { "" } else { url };
-        Ok(Self { direct, proxies: Matcher::builder().https(url).no(exceptions).build() })
+        Ok(Self { direct, proxies: Matcher::builder().https(url).no(exceptions).build_lossy() })
     }
 }
 

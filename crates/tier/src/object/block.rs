@@ -114,6 +114,6 @@ impl Block {
     }
 
     pub fn aborted(&self) -> impl Iterator<Item = Aborted> {
-        self.aborted.chunks_exact(ABORTED_BYTES).map(Aborted::decode)
+        self.aborted.as_chunks::<ABORTED_BYTES>().0.iter().map(|bytes| Aborted::decode(bytes))
     }
 }

@@ -143,7 +143,7 @@ impl ConnectionMemory {
     pub fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<ResponseShare> {
         let budgets = &self.budgets;
         let add = |used: usize| used.checked_add(bytes).filter(|sum| used == 0 || *sum <= budgets.unsent_bytes_max);
-        if bytes > 0 && budgets.unsent_bytes.fetch_update(Relaxed, Relaxed, add).is_err() {
+        if bytes > 0 && budgets.unsent_bytes.try_update(Relaxed, Relaxed, add).is_err() {
             budgets.response_shortages.fetch_add(1, Relaxed);
             return None;
         }

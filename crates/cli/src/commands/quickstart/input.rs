@@ -71,7 +71,7 @@ impl Input {
 /// Returns the position of each line's end. The last line may lack a line end.
 fn line_ends(text: &Bytes) -> impl Iterator<Item = usize> {
     let ends = text.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at);
-    ends.chain(Some(text.len()).filter(|_| text.last().is_some_and(|last| *last != b'\n')))
+    ends.chain(text.last().is_some_and(|last| *last != b'\n').then_some(text.len()))
 }
 
 #[cfg(test)]

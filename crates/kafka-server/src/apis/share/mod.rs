@@ -16,8 +16,7 @@ use kafka_protocol::messages::ApiKey;
 use super::{Dispatch, KafkaApi};
 pub(crate) use session::{OpenedSessions, ShareSessions};
 
-/// The row of ShareFetch in the table of APIs. This API and the next two have a version that the `kafka-protocol` crate
-/// lacks.
+/// The row of ShareFetch in the table of APIs. This API and the next two encode their responses by hand.
 pub(super) const FETCH: KafkaApi = KafkaApi {
     key: ApiKey::ShareFetch,
     first: 1,

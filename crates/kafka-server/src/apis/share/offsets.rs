@@ -30,8 +30,7 @@ use crate::reply::{VectoredReply, put_count, put_text};
 
 pub(crate) const DESCRIBE_LAYOUT: Layout =
     Layout { flexible: 0, fields: &[array(&[text(), array(&[text(), int32s()])])] };
-/// The first version of DescribeShareGroupOffsets whose response has the lag (KIP-1226). The `kafka-protocol` crate
-/// lacks it, so the response is encoded by hand.
+/// The first version of DescribeShareGroupOffsets whose response has the lag (KIP-1226).
 const LAG_SINCE: i16 = 1;
 
 /// The partitions of one topic in the response to DescribeShareGroupOffsets.

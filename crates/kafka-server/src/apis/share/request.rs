@@ -1,4 +1,4 @@
-//! Decodes the requests of ShareFetch and ShareAcknowledge by hand, because the `kafka-protocol` crate lacks version 2.
+//! Decodes the requests of ShareFetch and ShareAcknowledge, both into one type.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -195,7 +195,7 @@ impl Handler for TxnOffsetCommit {
         let committed = async {
             let commit = CommitOffsets {
                 group: names::group_id(&request.group_id)?,
-                member: names::committing_member(&request.member_id, request.generation_id)?,
+                member: names::committing_member(&request.member_id, request.generation_id_or_member_epoch)?,
                 instance: names::instance_id(request.group_instance_id.as_deref().unwrap_or_default())?,
                 offsets,
             };

@@ -163,7 +163,7 @@ impl Schedule {
                 }
                 let share = (checked.end.get() - from.get()) as f64 / (tier.end.get() - tier.start.get()) as f64;
                 pause = (self.interval / 2).mul_f64(share.clamp(0.0, 1.0));
-                self.long_pause = Some((pause, now)).filter(|_| pause > period(self.interval));
+                self.long_pause = (pause > period(self.interval)).then_some((pause, now));
             }
         }
         if let Some(lost) = checked.lost {

@@ -283,7 +283,7 @@ impl Shared {
             .with_producer_id(id.into())
             .with_producer_epoch(epoch)
             .with_group_id(text(&group.group).into())
-            .with_generation_id(group.generation)
+            .with_generation_id_or_member_epoch(group.generation)
             .with_member_id(text(&group.member_id))
             .with_group_instance_id(group.instance_id.as_deref().map(text))
             .with_topics(topics.collect());

@@ -1,7 +1,6 @@
 //! The background thread of a share consumer, which keeps it in its group.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use highwater_kafka_client::text;
@@ -26,7 +25,7 @@ pub struct Membership {
 
 impl Membership {
     /// Sends heartbeats until the future is dropped.
-    pub async fn stay(&self) -> Infallible {
+    pub async fn stay(&self) -> ! {
         let mut epoch = 0;
         let mut has_told_topics = false;
         loop {

@@ -53,7 +53,8 @@ pub(super) fn journaled_batches(journal: &[u8], partition: TopicPartition, origi
 
 /// Returns the entries of each complete group that the newest one calls needed, in order.
 fn needed_groups(journal: &[u8]) -> impl Iterator<Item = Bytes> {
-    let pages = journal.chunks_exact(PAGE_BYTES).filter(|page| page[..4] == crc32c::crc32c(&page[4..]).to_be_bytes());
+    let (pages, _) = journal.as_chunks::<PAGE_BYTES>();
+    let pages = pages.iter().filter(|page| page[..4] == crc32c::crc32c(&page[4..]).to_be_bytes());
     let intact = pages.map(|page| ((&page[4..]).get_u64(), &page[20..]));
     let mut groups: BTreeMap<u64, (usize, Vec<u8>)> = BTreeMap::new();
     let mut needed_from = 0;
