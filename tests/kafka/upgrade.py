@@ -13,7 +13,7 @@ import pytest
 
 from backups import committed
 from clients import Confluent
-from cluster import SOON_S, Cluster, run_command, until
+from cluster import SOON_S, Cluster, reserve_ports, run_command, until
 from conftest import NOTHING_MOVES_BY_ITSELF
 from loads import ConfluentLoad, ConfluentTransactionLoad, Reader, all_in_sync, check_log
 from released_data import ORDERS, PRICES, read, server, write
@@ -141,6 +141,31 @@ def test_a_rolling_upgrade_can_be_rolled_back_until_it_is_finalized(binary, tmp_
         check_log(Confluent(cluster.kafka), records)
         transactions.check_log()
         reader.end(records.sent)
+
+
+@pytest.mark.parametrize("receiver_is_new", [True, False])
+def test_a_controller_catches_up_by_a_snapshot_of_the_other_release(binary, tmp_path, receiver_is_new):
+    previous = binary if needs_conversion() else os.environ["HIGHWATER_PREVIOUS"]
+    sender, receiver = (previous, binary) if receiver_is_new else (binary, previous)
+    # The log is purged after a few entries.
+    settings = [*NOTHING_MOVES_BY_ITSELF, "controller.snapshot_interval_entries=5"]
+    with Cluster(previous, tmp_path / "cluster", settings=settings, controllers=3) as cluster:
+        late = cluster.controllers[2]
+        late.configure("node", metrics_listen=f"127.0.0.1:{reserve_ports()}")
+        for node in cluster.controllers:
+            node.binary = str(sender)
+        cluster.start()
+        late.stop()
+        for number in range(30):
+            create_topic(cluster, f"missed-{number}", 1)
+        late.binary = str(receiver)
+        late.start()
+        until("the controller to catch up", late.is_ready)
+        assert late.metric("highwater_raft_applied_index") > 30
+        # The quorum now needs the controller that has caught up.
+        cluster.controller.stop()
+        create_topic(cluster, "afterwards", 1)
+        cluster.describe("missed-0")
 
 
 def test_a_cleanly_stopped_cluster_is_converted_and_cannot_go_back(old_cluster, binary, previous):
