@@ -191,6 +191,8 @@ impl Log {
             let end = rewritten.new.end;
             reach::mark_if(!rewritten.removed_markers.is_empty(), Mark::MarkersCompacted);
             log.on_markers_removed(&rewritten.removed_markers);
+            // The cache still has the removed records, also aborted ones that readers are no longer told to skip.
+            log.cache.forget_before(end);
             drop(log.sealed.drain(place..place + rewritten.old.len()));
             log.sealed.insert(place, rewritten.new);
             log.check_segments(place.saturating_sub(1)..place + 1);

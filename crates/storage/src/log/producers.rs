@@ -383,8 +383,6 @@ impl Log {
         if let Some(last) = offsets.last() {
             self.producers.states.on_markers_removed(offsets);
             self.producers.last_removed_marker = self.producers.last_removed_marker.max(Some(*last));
-            // The cache may still have the records of those transactions, and readers are no longer told to skip them.
-            self.cache.forget_before(last.next());
         }
     }
 

@@ -154,7 +154,6 @@ impl Fixture {
     pub(super) fn roll_and_commit(&mut self) {
         self.log.roll().unwrap();
         self.commit();
-        self.drop_cache();
     }
 
     /// Returns the producer states that follow from the batches alone, without snapshots.
@@ -495,6 +494,7 @@ fn a_read_planned_before_a_compaction_must_be_planned_again() {
     let mut f = fixture(200);
     (0..9).for_each(|n| _ = f.append(put(&[("k", &n.to_string())])));
     f.roll_and_commit();
+    f.drop_cache();
     let plan = |f: &Fixture| match f.log.read(offset(1), Offset::MAX, 10_000, true).unwrap() {
         ReadPlan::File(read) => read,
         _ => panic!("not cold"),
