@@ -16,7 +16,7 @@ from links import spawn
 from nodes import MIB, Cluster, seconds_until, until
 
 TOPIC_PARTITIONS = 5000
-FEATURE_LEVEL = 6
+FEATURE_LEVEL = 7
 
 
 class StandIn:

@@ -23,8 +23,10 @@ pub struct FeatureLevel(u32);
 impl FeatureLevel {
     /// The lowest level that a cluster can have. Builds that state a lower one are rejected.
     pub const INITIAL: Self = Self(6);
+    /// The level of 0.8.0.
+    pub const V0_8: Self = Self(7);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::INITIAL;
+    pub const SUPPORTED: Self = Self::V0_8;
 
     pub const fn new(level: u32) -> Self {
         Self(level)

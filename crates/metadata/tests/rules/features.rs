@@ -125,7 +125,7 @@ fn a_broker_of_a_later_release_joins_without_raising_the_level_and_can_be_rolled
     let upgraded = Registration { feature_level: NEXT, ..cluster.registration(1, None, false) };
     cluster.run(&NodeCommand::RegisterBroker(upgraded)).unwrap();
     assert_eq!(cluster.image.brokers[&b(1)].feature_level, NEXT);
-    assert_eq!(cluster.image.feature_level, FeatureLevel::INITIAL);
+    assert_eq!(cluster.image.feature_level, FeatureLevel::SUPPORTED);
     cluster.register(1, None, true).unwrap();
     assert_eq!(cluster.image.brokers[&b(1)].feature_level, FeatureLevel::SUPPORTED);
 }
