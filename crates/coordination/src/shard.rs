@@ -27,6 +27,27 @@ pub struct Now {
     /// Time since the process started.
     pub elapsed: Duration,
     pub wall: TimestampMs,
+    /// The time by which `wall` may be ahead, because clocks disagree or the cluster's time is not known.
+    pub wall_error: Duration,
+}
+
+impl Now {
+    /// Returns a moment at which the wall clock is known to be right.
+    pub const fn new(elapsed: Duration, wall: TimestampMs) -> Self {
+        Self { elapsed, wall, wall_error: Duration::ZERO }
+    }
+
+    /// Returns this moment with a wall clock that may be as early as `earliest`.
+    #[must_use]
+    pub fn with_earliest(self, earliest: TimestampMs) -> Self {
+        let error_ms = self.wall.get().saturating_sub(earliest.get()).max(0);
+        Self { wall_error: Duration::from_millis(error_ms.unsigned_abs()), ..self }
+    }
+
+    /// Returns the time that has passed for certain. Whatever expires or becomes due is judged by it.
+    pub fn earliest(self) -> TimestampMs {
+        TimestampMs::new(self.wall.get().saturating_sub(i64::try_from(self.wall_error.as_millis()).unwrap_or(i64::MAX)))
+    }
 }
 
 /// One record of an internal topic. A record without a value is a tombstone.

@@ -155,7 +155,7 @@ impl Coordinators {
     }
 
     fn now(&self) -> Now {
-        Now { elapsed: self.clock.now(), wall: self.clock.cluster_timestamp() }
+        Now::new(self.clock.now(), self.clock.cluster_timestamp())
     }
 
     /// Asks the leaders about the unread records of the groups, and adds what is known of them.

@@ -28,7 +28,7 @@ const DELETED_REMEMBERED_MS: i64 = 24 * 3600 * 1000;
 pub(super) async fn report(observer: &Observer, coordinators: &Coordinators) -> Vec<QueueReport> {
     let asked_at = observer.clock.now();
     let queues = coordinators.all_queues().await;
-    let now = Now { elapsed: observer.clock.now(), wall: observer.clock.cluster_timestamp() };
+    let now = Now::new(observer.clock.now(), observer.clock.cluster_timestamp());
     observer.measurements.0.lock().queues.sample(queues, observer.partitions.me(), asked_at, now)
 }
 
@@ -222,7 +222,7 @@ mod tests {
         let partitions = [(TopicPartition::new(TopicId::from_u128(1), PartitionId::new(0)), status)].into();
         let members = vec![MemberId::new("m").unwrap(); members];
         let queue = QueueProgress { group: GroupId::new("g").unwrap(), members, partitions };
-        let now = Now { elapsed: Duration::from_secs(second), wall: TimestampMs::new(second as i64 * 1000) };
+        let now = Now::new(Duration::from_secs(second), TimestampMs::new(second as i64 * 1000));
         watches.sample(vec![queue], BrokerId::new(1), Duration::from_secs(second - took), now).remove(0)
     }
 

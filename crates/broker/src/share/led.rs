@@ -13,7 +13,7 @@ use highwater_coordination::Now;
 use highwater_coordination::share::{LockId, SaveNumber, SharePartition, WindowUsage};
 use highwater_replica::partition::{LeaderPositions, Partition};
 use highwater_types::share::{QueueCounters, QueueStatus, ShareConfig};
-use highwater_types::{ErrorCode, GroupId, LeaderEpoch, Offset, Outcome, RequestError};
+use highwater_types::{ErrorCode, GroupId, LeaderEpoch, Offset, Outcome, RequestError, TimestampMs};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
@@ -172,8 +172,13 @@ impl LedSharePartition {
     }
 
     /// Returns the time. Due times go by the cluster's clock, so one wrong clock neither shortens nor prolongs a delay.
+    /// Without that clock, nothing becomes due.
     pub fn now(&self) -> Now {
-        Now { elapsed: self.shares.clock.now(), wall: self.shares.clock.cluster_timestamp() }
+        let clock = &self.shares.clock;
+        match clock.cluster_time().now_ms() {
+            Some(now_ms) => Now::new(clock.now(), TimestampMs::new(now_ms)),
+            None => Now::new(clock.now(), clock.timestamp()).with_earliest(clock.expiry_time()),
+        }
     }
 
     /// Returns the time by which the cluster's clock is behind this broker's, because heartbeats take time. A

@@ -117,8 +117,8 @@ impl GroupShard {
     /// Returns the tombstones of all offsets and groups whose retention time is over.
     pub(super) fn expire_offsets(&self, now: Now) -> Vec<CoordinatorRecord> {
         let one = |(id, entry): (&GroupId, &ReplayedGroup)| {
-            let expired = entry.expired_offsets(&self.config, now.wall);
-            let is_due = !expired.is_empty() || entry.has_expired(&self.config, now.wall);
+            let expired = entry.expired_offsets(&self.config, now.earliest());
+            let is_due = !expired.is_empty() || entry.has_expired(&self.config, now.earliest());
             if is_due { tombstones(id, entry, expired) } else { Vec::new() }
         };
         // A classic group that has members or promised member ids is in use, so its offsets do not expire (T39).

@@ -81,7 +81,7 @@ impl World {
         let mut world = Self {
             shard: GroupShard::new(GroupConfig::default()),
             log: InMemoryLog::default(),
-            now: Now { elapsed: Duration::ZERO, wall: TimestampMs::new(1_000_000) },
+            now: Now::new(Duration::ZERO, TimestampMs::new(1_000_000)),
             topics: topics(&[6, 0]),
             requests_sent: 0,
         };
@@ -795,6 +795,9 @@ fn offsets_of_an_empty_group_expire_but_not_those_of_an_open_transaction() {
     let day = Duration::from_secs(24 * 3600);
     world.pass(day * 6);
     assert_eq!(world.committed(at[1], false), Some(Some(1)));
+    world.now.wall_error = day * 2;
+    world.pass(day * 2);
+    assert_eq!(world.committed(at[1], false), Some(Some(1)), "the clock may be two days ahead");
     world.pass(day * 2);
     assert_eq!(world.committed(at[1], false), Some(None));
     assert_eq!(world.committed(at[0], false), Some(Some(1)));

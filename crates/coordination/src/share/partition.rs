@@ -209,7 +209,7 @@ impl SharePartition {
         for LogRecord { offset, key, deliver_at } in records {
             debug_assert!(self.end <= offset && offset < next);
             self.counters.invalid_delivery_times += u64::from(deliver_at == Some(Err(())));
-            let due = deliver_at.and_then(Result::ok).filter(|due| *due > now.wall);
+            let due = deliver_at.and_then(Result::ok).filter(|due| *due > now.earliest());
             self.window.put(offset, Entry { key, delivery_count: 0, due, status: Status::Available });
         }
         self.end = self.end.max(next);
@@ -384,7 +384,7 @@ impl SharePartition {
 
     /// Returns the time (as `Now::elapsed`) at which [`on_time`](Self::on_time) has something to do.
     pub fn next_timer(&self, now: Now) -> Option<Duration> {
-        let until = |due: TimestampMs| u64::try_from(due.get().saturating_sub(now.wall.get())).unwrap_or(0);
+        let until = |due: TimestampMs| u64::try_from(due.get().saturating_sub(now.earliest().get())).unwrap_or(0);
         let due = self.window.next_due().map(|due| now.elapsed.saturating_add(Duration::from_millis(until(due))));
         due.into_iter().chain(self.locks.first_expiry().map(|(at, _)| at)).min()
     }
@@ -398,7 +398,7 @@ impl SharePartition {
                 self.release_unacknowledged(offset, now);
             }
         }
-        self.window.end_delays(now.wall);
+        self.window.end_delays(now.earliest());
     }
 
     /// Returns the records whose dead letters can be written now, the oldest first.

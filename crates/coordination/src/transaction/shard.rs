@@ -401,7 +401,7 @@ impl TransactionShard {
         }
         let age_ms_max = i64::try_from(self.config.id_expiration.as_millis()).unwrap_or(i64::MAX);
         let is_old =
-            |transaction: &Transaction| now.wall.get().saturating_sub(transaction.updated_at.get()) >= age_ms_max;
+            |transaction: &Transaction| now.earliest().get().saturating_sub(transaction.updated_at.get()) >= age_ms_max;
         let idle = self.transactions.iter().filter(|(_, transaction)| transaction.is_idle() && is_old(transaction));
         let tombstones: Vec<_> = idle.take(TIMER_RECORDS_MAX).map(|(id, _)| record::tombstone(id)).collect();
         if tombstones.len() < TIMER_RECORDS_MAX {
@@ -498,7 +498,7 @@ impl Shard for TransactionShard {
         for (id, transaction) in &self.transactions {
             match transaction.state {
                 TransactionState::Ongoing => {
-                    self.timeouts.set(id, now.elapsed + remaining_timeout(transaction, now.wall))
+                    self.timeouts.set(id, now.elapsed + remaining_timeout(transaction, now.earliest()))
                 }
                 TransactionState::Prepare(result) => {
                     reach::mark(Mark::LoadedWhilePrepared);

@@ -34,7 +34,7 @@ fn fetching(state: State, idle_seconds: i64) -> State {
 }
 
 fn look(backlogs: &mut Backlogs, second: i64, states: &[State]) -> Vec<PartitionLag> {
-    let now = Now { elapsed: Duration::from_secs(second.unsigned_abs()), wall: TimestampMs::new(second * 1000) };
+    let now = Now::new(Duration::from_secs(second.unsigned_abs()), TimestampMs::new(second * 1000));
     let lag = |state: &State| {
         let committed = state.committed.map(|(offset, second)| CommittedOffset {
             offset: Offset::new(offset),

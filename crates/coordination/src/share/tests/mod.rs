@@ -33,7 +33,7 @@ fn one(offset: i64, kind: AcknowledgeType) -> Acknowledgement {
 impl Queue {
     /// Returns a queue that has read records with these keys, from offset 0 on.
     fn new(config: ShareConfig, keys: impl IntoIterator<Item = u32>) -> Self {
-        let now = Now { elapsed: Duration::ZERO, wall: TimestampMs::new(1_000_000) };
+        let now = Now::new(Duration::ZERO, TimestampMs::new(1_000_000));
         let stored = StoredWindow::starting_at(Offset::ZERO, LeaderEpoch::FIRST);
         let mut leader =
             SharePartition::load(stored.clone(), Offset::MAX, LeaderEpoch::FIRST, EpochHistory::new(), config, now);
@@ -119,6 +119,18 @@ fn a_poisonous_record_holds_up_only_its_key_and_leaves_as_a_dead_letter() {
     assert_eq!((queue.leader.dead_letters().collect::<Vec<_>>(), queue.fetch(1, 10)), (vec![letter], vec![]));
     queue.leader.on_dead_letter_written(Offset::ZERO);
     assert_eq!(queue.fetch(1, 10), [(2, 1)]);
+}
+
+#[test]
+fn a_delayed_record_waits_until_its_time_has_come_for_certain() {
+    let mut queue = Queue::new(ShareConfig::default(), []);
+    queue.now.wall_error = Duration::from_secs(100);
+    let record = LogRecord { offset: Offset::ZERO, key: None, deliver_at: Some(Ok(TimestampMs::new(950_000))) };
+    queue.leader.add_records([record], Offset::new(1), queue.now);
+    queue.pass(49_000);
+    assert_eq!(queue.fetch(1, 1), []);
+    queue.pass(1_000);
+    assert_eq!(queue.fetch(1, 1), [(0, 1)]);
 }
 
 #[test]

@@ -52,7 +52,7 @@ impl Coordinator {
             committed: log.len(),
             log,
             held_effects: VecDeque::new(),
-            now: Now { elapsed: Duration::from_secs(10), wall: TimestampMs::new(1_000_000) },
+            now: Now::new(Duration::from_secs(10), TimestampMs::new(1_000_000)),
             config,
             requests_sent: 0,
             fresh: 1000,

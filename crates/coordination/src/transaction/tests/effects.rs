@@ -339,8 +339,9 @@ fn idle_transactional_ids_expire_and_unfinished_transactions_do_not() {
     let gone = c.producer(&idle, None);
     let producer = c.producer(&busy, None);
     let day = Duration::from_secs(24 * 3600);
-    c.advance(6 * day);
-    assert_eq!(c.shard.transactions().len(), 2);
+    c.now.wall_error = 2 * day;
+    c.advance(8 * day);
+    assert_eq!(c.shard.transactions().len(), 2, "only six days have passed for certain");
     c.add(&busy, producer, &[partition(0)]).unwrap();
     c.ended(&busy, producer, Commit);
     c.advance(10 * day);

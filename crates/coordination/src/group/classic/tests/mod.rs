@@ -121,7 +121,7 @@ impl World {
             shard: GroupShard::new(config.clone()),
             config,
             log: Vec::new(),
-            now: Now { elapsed: Duration::ZERO, wall: TimestampMs::new(1_000_000) },
+            now: Now::new(Duration::ZERO, TimestampMs::new(1_000_000)),
             topics: Topics::new([(TopicId::from_u128(1), info)]),
             requests_sent: 0,
             waiting: BTreeSet::new(),
