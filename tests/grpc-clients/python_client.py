@@ -1,6 +1,9 @@
 """The Python client in a healthy cluster. grpc_client.py runs these checks."""
 
 import concurrent.futures
+import os
+import subprocess
+import sys
 import threading
 
 import grpc
@@ -139,6 +142,73 @@ def check_jobs_are_accepted_unless_they_fail(cluster):
     assert seen == [(b"1", 1), (b"1", 2)]
 
 
+def check_headers_can_be_a_dict_and_are_never_cut_from_a_text(cluster):
+    client = client_with_topic(cluster, "python-headers", 0)
+    client.publish("python-headers", "", headers={"id": "4711"})
+    with pytest.raises(TypeError, match="expected headers"):
+        client.publish("python-headers", "", headers=("id", "47"))
+    assert [record.headers for record in client.read("python-headers")] == [[("id", b"4711")]]
+
+
+def check_release_of_a_job_that_the_loop_has_accepted_raises(cluster):
+    create_queue(connect(cluster.bootstrap.split(",")[0]), "python-pool", [b"0", b"1"])
+    jobs = iter(Client(cluster.bootstrap).work("python-pool", "python-pool"))
+    first, second = next(jobs), next(jobs)
+    for too_late in first.release, first.reject, first.renew:
+        with pytest.raises(HighwaterError, match="^INVALID_RECORD_STATE: .* has the decision `accept`"):
+            too_late()
+    first.accept()
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        pool.submit(second.accept).result(SOON_S)
+    jobs.close()
+
+
+def check_job_that_has_lost_its_lock_can_not_be_accepted(cluster):
+    create_queue(connect(cluster.bootstrap.split(",")[0]), "python-slow", [b"0"], lock_ms=1_000)
+    client = Client(cluster.bootstrap)
+    slow, other = (iter(client.work("python-slow", "python-slow")) for _ in range(2))
+    job = next(slow)
+    assert next(other).delivery_count > job.delivery_count
+    for decide in job.renew, job.accept, job.accept:
+        with pytest.raises(HighwaterError, match="^INVALID_RECORD_STATE"):
+            decide()
+    job.release()
+    slow.close()
+    other.close()
+
+
+FORKING_PROGRAM = """
+import os, sys
+from generated import highwater_client
+
+client = highwater_client.Client(sys.argv[1], publisher_id="forking")
+for _ in range(10):
+    client.publish("forks", "0")
+    for _ in range(2):
+        if not (child := os.fork()):
+            client.publish("forks", "1")
+            os._exit(0)
+        assert os.waitpid(child, 0)[1] == 0
+"""
+
+
+def check_forked_processes_lose_no_equal_records(cluster):
+    client = client_with_topic(cluster, "forks", 0)
+    # This process has other gRPC calls in progress, which a fork would disturb.
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    subprocess.run([sys.executable, "-c", FORKING_PROGRAM, cluster.bootstrap], env=environment, timeout=180, check=True)
+    assert numbers(client.read("forks")) == [0, 1, 1] * 10
+
+
+def check_secrets_need_tls_unless_all_brokers_are_on_this_machine(_cluster):
+    # A client connects with its first call, so nothing is sent here.
+    for secret in {"user": "alice", "password": "secret"}, {"token": lambda: "a.b.c"}:
+        with pytest.raises(ValueError, match="must not be sent to 192.0.2.1:9092 without encryption"):
+            Client("127.0.0.1:9092,192.0.2.1:9092", **secret)
+        Client("192.0.2.1:9092", tls=grpc.ssl_channel_credentials(), **secret).close()
+        Client("localhost:9092,127.0.0.2:9092,[::1]:9092", **secret).close()
+
+
 def check_logins(server):
     tls = grpc.ssl_channel_credentials((server.directory / "own/cluster-ca.pem").read_bytes())
     client = Client(server.kafka, tls=tls, user="alice", password=logins.PASSWORD)
@@ -156,4 +226,9 @@ CHECKS = (
     check_slow_member_hands_over_its_backlog_without_a_repeat,
     check_member_whose_handler_hangs_loses_its_partition_and_joins_again,
     check_jobs_are_accepted_unless_they_fail,
+    check_headers_can_be_a_dict_and_are_never_cut_from_a_text,
+    check_release_of_a_job_that_the_loop_has_accepted_raises,
+    check_job_that_has_lost_its_lock_can_not_be_accepted,
+    check_forked_processes_lose_no_equal_records,
+    check_secrets_need_tls_unless_all_brokers_are_on_this_machine,
 )

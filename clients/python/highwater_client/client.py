@@ -5,27 +5,41 @@ import functools
 import threading
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 import grpc
 from highwater.v1 import admin_pb2, admin_pb2_grpc, records_pb2_grpc
 from highwater.v1 import records_pb2 as pb
 
-from .connection import Brokers, HighwaterError, Stream, to_error
+from .connection import Brokers, HighwaterError, Stream, is_loopback, to_error
 from .consumers import Subscription, Worker, log_stalls
-from .records import Data, Message, Record, Stored
+from .processes import PerProcess
+from .records import Data, Headers, Message, Record, Stored
 
 Start = Literal["earliest", "latest"]
 # The number of responses of Read that wait for the application.
 READ_AHEAD = 4
 
 
+@dataclass
+class _Publisher:
+    """The numbering of the publish requests of one process, by topic."""
+
+    id: str = field(default_factory=lambda: uuid.uuid4().hex)
+    locks: dict[str, threading.RLock] = field(default_factory=dict)
+    last_sequences: dict[str, int] = field(default_factory=dict)
+
+
 class Client:
     """A client of one cluster. Threads can share it. It connects with its first call.
 
+    A forked process can use its parent's client. It gets a connection of its own, and a random publisher id.
+
     - `brokers`: addresses as HOST:PORT, in a list or separated by commas. The client uses only these.
     - `tls`: the result of `grpc.ssl_channel_credentials`.
-    - `user` and `password`, or `token`: a function that returns a current JWT.
+    - `user` and `password`, or `token`: a function that returns a current JWT. They need `tls`, unless all brokers are
+      on this machine.
     - `publisher_id`: the name under which the cluster numbers this client's publish requests, for seven days. The
       default is a random one. Programs that are started often can keep a name, which no other process uses meanwhile.
     - `timeout`: the seconds for which a call is retried. A stream is resumed forever once it has worked.
@@ -47,11 +61,13 @@ class Client:
         addresses = [address.strip() for address in (brokers.split(",") if isinstance(brokers, str) else brokers)]
         if not addresses or not all(":" in address for address in addresses):
             raise ValueError(f"expected brokers as HOST:PORT, got {brokers!r}")
-        self._brokers = Brokers(addresses, tls, timeout)
+        has_secret = bool(user or token)
+        if has_secret and tls is None and (remote := [address for address in addresses if not is_loopback(address)]):
+            raise ValueError(f"a password or a token must not be sent to {remote[0]} without encryption: pass `tls`")
+        self._brokers = Brokers(addresses, tls, timeout, may_use_proxy=tls is not None or not has_secret)
         self._login, self._token = user and base64.b64encode(f"{user}:{password}".encode()).decode(), token
-        self._publisher_id = publisher_id or uuid.uuid4().hex
-        self._publish_locks: dict[str, threading.RLock] = {}
-        self._last_sequences: dict[str, int] = {}
+        # The cluster would take equal requests of two processes with one id for a retry, and store only one of them.
+        self._publisher = PerProcess(_Publisher(publisher_id) if publisher_id else _Publisher(), _Publisher)
 
     def __enter__(self) -> "Client":
         return self
@@ -75,7 +91,7 @@ class Client:
             if error.code != "TOPIC_ALREADY_EXISTS":
                 raise
 
-    def publish(self, topic: str, value: Data, *, key: Data = None, headers: Sequence[tuple[str, Data]] = ()) -> Stored:
+    def publish(self, topic: str, value: Data, *, key: Data = None, headers: Headers = ()) -> Stored:
         """Stores one record, like `publish_batch`."""
         return self.publish_batch(topic, [Message(value, key, headers)])[0]
 
@@ -88,17 +104,18 @@ class Client:
         records = [message._to_wire() for message in messages]
         if not records:
             return []
-        request = pb.PublishRequest(topic=topic, records=records, publisher_id=self._publisher_id)
-        with self._publish_locks.setdefault(topic, threading.RLock()):
+        publisher = self._publisher.get()
+        request = pb.PublishRequest(topic=topic, records=records, publisher_id=publisher.id)
+        with publisher.locks.setdefault(topic, threading.RLock()):
             while True:
                 # The number is put back only after a success. After a failure, only the cluster knows it.
-                last = self._last_sequences.pop(topic, None)
+                last = publisher.last_sequences.pop(topic, None)
                 if last is None:
-                    asked = pb.GetPublisherRequest(topic=topic, publisher_id=self._publisher_id)
+                    asked = pb.GetPublisherRequest(topic=topic, publisher_id=publisher.id)
                     last = self._call("GetPublisher", asked).last_sequence
                 request.sequence = last + 1
                 if response := self._brokers.call(functools.partial(self._try_sequence, request)):
-                    self._last_sequences[topic] = request.sequence
+                    publisher.last_sequences[topic] = request.sequence
                     return [Stored._from_wire(result) for result in response.results]
 
     def _try_sequence(self, request: pb.PublishRequest, channel: grpc.Channel, timeout: float, is_retry: bool) -> Any:
@@ -148,6 +165,8 @@ class Client:
         A job without another decision is accepted when the loop asks for the next one, and released after `break` or an
         exception. A queue that `highwater queue create` has not created begins with the records that follow its first
         worker, as in Kafka.
+
+        So the loop must finish a job itself, and not hand it to a pool. For concurrency, run a loop in each thread.
         """
         join = pb.WorkJoin(group_id=queue, topics=topics, report_stalls=True)
         return Worker(self._brokers, self._stream_opener("Work"), join)

@@ -2,9 +2,11 @@
 
 import atexit
 import contextlib
+import ipaddress
 import logging
 import queue
 import random
+import socket
 import threading
 import time
 import weakref
@@ -14,6 +16,8 @@ from typing import Any, TypeVar
 import grpc
 from grpc_status import rpc_status
 from highwater.v1 import common_pb2
+
+from .processes import PerProcess, this_process
 
 T = TypeVar("T")
 log = logging.getLogger("highwater_client")
@@ -44,15 +48,28 @@ class HighwaterError(Exception):
         return f"{self.code}: {self.message}"
 
 
+def from_wire(error: common_pb2.Error) -> HighwaterError:
+    code = common_pb2.ErrorCode.DESCRIPTOR.values_by_number.get(error.code)
+    name = code.name.removeprefix("ERROR_CODE_") if code else str(error.code)
+    return HighwaterError(name, error.message, error.retriable, error.outcome_unknown)
+
+
 def to_error(failure: Any) -> HighwaterError:
     """Converts a gRPC status. One without details comes from gRPC itself, or from a proxy."""
     status, error = rpc_status.from_call(failure), common_pb2.Error()
     if status and status.details and status.details[0].Unpack(error):
-        code = common_pb2.ErrorCode.DESCRIPTOR.values_by_number.get(error.code)
-        name = code.name.removeprefix("ERROR_CODE_") if code else str(error.code)
-        return HighwaterError(name, error.message, error.retriable, error.outcome_unknown)
+        return from_wire(error)
     is_connection = failure.code().name in CONNECTION_FAILURES
     return HighwaterError(failure.code().name, failure.details() or "", is_connection, is_connection)
+
+
+def is_loopback(address: str) -> bool:
+    """Returns whether HOST:PORT is on this machine. A name that can't be resolved may turn out to be anywhere."""
+    try:
+        found = socket.getaddrinfo(address.rpartition(":")[0].strip("[]"), None)
+    except (OSError, UnicodeError):
+        return False
+    return all(ipaddress.ip_address(socket_address[0]).is_loopback for *_, socket_address in found)
 
 
 class Stream:
@@ -64,20 +81,58 @@ class Stream:
         self._call = start(iter(self._requests.get, None))
         self.has_responded = self.was_silent = False
         self.silence, self._heard_at = SILENCE_S, time.monotonic()
+        self._process, self._has_ended = this_process(), False
+        # Each of these gets a copy of all responses, and None at the end.
+        self._observers: list[queue.SimpleQueue[Any]] = []
         threading.Thread(target=self._receive_all, daemon=True).start()
 
     def _receive_all(self) -> None:
         try:
             for response in self._call:
                 self.silence = max(SILENCE_S, 0.9 * self.silence, 2 * (time.monotonic() - self._heard_at))
+                self._tell_observers(response)
                 self._responses.put(response)
                 self._heard_at = time.monotonic()
             self._responses.put(None)
         except grpc.RpcError as failure:
             self._responses.put(to_error(failure))
+        finally:
+            self._has_ended = True
+            self._tell_observers(None)
+
+    def _tell_observers(self, response: Any) -> None:
+        for observer in list(self._observers):
+            observer.put(response)
+
+    def is_inherited(self) -> bool:
+        """Returns whether this process was forked from the one that owns the stream, and so lacks its threads."""
+        return self._process != this_process()
+
+    def check_process(self) -> None:
+        if self.is_inherited():
+            raise HighwaterError("CLOSED", "a loop and its jobs belong to the process that began it, not to a fork")
 
     def send(self, request: Any) -> None:
+        self.check_process()
         self._requests.put(request)
+
+    def ask(self, request: Any, find_answer: Callable[[Any], T | None]) -> T:
+        """Sends a request, and waits for a response in which `find_answer` finds something. Any thread may call this.
+
+        `receive` still returns all responses.
+        """
+        responses: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self._observers.append(responses)
+        try:
+            if not self._has_ended:
+                self.send(request)
+                with contextlib.suppress(queue.Empty):
+                    while (response := responses.get(timeout=self.silence)) is not None:
+                        if (answer := find_answer(response)) is not None:
+                            return answer
+        finally:
+            self._observers.remove(responses)
+        raise HighwaterError("UNAVAILABLE", "the stream to the broker has failed", outcome_unknown=True)
 
     def has_news(self) -> bool:
         """Returns whether a response waits, or is overdue."""
@@ -85,6 +140,7 @@ class Stream:
 
     def receive(self) -> Any:
         """Returns the next response, or None at the end. Raises the error that has ended the stream."""
+        self.check_process()
         try:
             # The application may have kept the receiving thread from running, so that gets at least a moment.
             response = self._responses.get(timeout=max(self._heard_at + self.silence - time.monotonic(), 0.5))
@@ -102,6 +158,8 @@ class Stream:
         yield from iter(self.receive, None)
 
     def cancel(self) -> None:
+        if self.is_inherited():
+            return
         self._requests.put(None)
         self._call.cancel()
         # The thread may be waiting for room.
@@ -120,39 +178,55 @@ def _end_open_loops() -> None:
             items.close()
 
 
+class _Connection:
+    """The channel of one process."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.channel: grpc.Channel | None = None
+
+
 class Brokers:
     """The addresses of a cluster, and a channel to one of them. Threads can share it."""
 
-    def __init__(self, addresses: Sequence[str], credentials: grpc.ChannelCredentials | None, timeout: float):
+    def __init__(
+        self, addresses: Sequence[str], credentials: grpc.ChannelCredentials | None, timeout: float, may_use_proxy: bool
+    ):
         self._addresses = random.SystemRandom().sample(addresses, len(addresses))
         self._credentials, self.timeout = credentials, timeout
-        self._lock = threading.Lock()
-        self._channel: grpc.Channel | None = self._connect()
+        self._options = [*CHANNEL_OPTIONS, ("grpc.enable_http_proxy", int(may_use_proxy))]
+        self._connection, self._is_closed = PerProcess(_Connection(), _Connection), False
 
     def _connect(self) -> grpc.Channel:
         if self._credentials is None:
-            return grpc.insecure_channel(self._addresses[0], CHANNEL_OPTIONS)
-        return grpc.secure_channel(self._addresses[0], self._credentials, CHANNEL_OPTIONS)
+            return grpc.insecure_channel(self._addresses[0], self._options)
+        return grpc.secure_channel(self._addresses[0], self._credentials, self._options)
 
     def close(self) -> None:
-        with self._lock:
-            if self._channel is not None:
-                self._channel.close()
-            self._channel = None
+        connection = self._connection.get()
+        with connection.lock:
+            if connection.channel is not None:
+                connection.channel.close()
+            connection.channel, self._is_closed = None, True
 
     def channel(self) -> grpc.Channel:
-        if (channel := self._channel) is None:
-            raise HighwaterError("CLOSED", "the client is closed")
-        return channel
+        connection = self._connection.get()
+        with connection.lock:
+            if self._is_closed:
+                raise HighwaterError("CLOSED", "the client is closed")
+            if connection.channel is None:
+                connection.channel = self._connect()
+            return connection.channel
 
     def fail_over(self, channel: grpc.Channel, error: HighwaterError, attempts: int) -> None:
         """Pauses after a failure on `channel`, and moves to the next broker unless another thread has done so."""
-        with self._lock:
-            if self._channel is channel:
+        connection = self._connection.get()
+        with connection.lock:
+            if connection.channel is channel:
                 log.warning("%s: %s; trying again", self._addresses[0], error)
-                self._addresses.append(self._addresses.pop(0))
+                self._addresses = self._addresses[1:] + self._addresses[:1]
                 # Other calls may still use the old channel. It is closed once they have ended.
-                self._channel = self._connect()
+                connection.channel = None
         time.sleep(min(0.05 * attempts, 1))
 
     def call(self, send: Callable[[grpc.Channel, float, bool], T]) -> T:

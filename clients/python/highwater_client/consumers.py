@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import threading
 import time
 from collections.abc import Callable, Generator, Iterator
 from typing import Any, Generic, TypeVar
@@ -9,7 +10,7 @@ from typing import Any, Generic, TypeVar
 import grpc
 from highwater.v1 import records_pb2 as pb
 
-from .connection import Brokers, HighwaterError, Stream, log
+from .connection import Brokers, HighwaterError, Stream, from_wire, log
 from .records import Record
 
 T = TypeVar("T")
@@ -59,6 +60,7 @@ class Subscription(_Consumer[Record]):
         member = _Member(stream)
         with contextlib.suppress(GeneratorExit):
             while not self._is_stopped:
+                stream.check_process()
                 # Responses come first: they may take a partition away, or say that the stream has failed.
                 if member.waiting and not stream.has_news():
                     record = member.waiting.popleft()
@@ -70,6 +72,8 @@ class Subscription(_Consumer[Record]):
                 response = stream.receive()
                 join.resume_token = response.resume_token
                 member.handle(response)
+        if stream.is_inherited():
+            return
         member.commit()
         with _leaving():
             for response in stream.finish():
@@ -129,35 +133,92 @@ def _leaving() -> Iterator[None]:
 
 
 class Job:
-    """A record of a queue, which is locked for this worker for `lock_duration` seconds."""
+    """A record of a queue, which is locked for this worker for `lock_duration` seconds.
+
+    `accept`, `reject` and `renew` wait for the broker. They raise `HighwaterError` if the lock was lost or the stream
+    has failed, and the record is then delivered again. All methods raise it if the job has another decision already.
+    """
 
     def __init__(self, stream: Stream, delivery: pb.WorkDelivery):
         self.record = Record._from_wire(delivery.record)
         self.delivery_count: int = delivery.delivery_count
         self.lock_duration: float = delivery.lock_duration_ms / 1000
-        self._stream, self._id, self._is_decided = stream, delivery.delivery_id, False
+        self._stream, self._id = stream, delivery.delivery_id
+        self._decision: pb.WorkDecision | None = None
+        self._failure: HighwaterError | None = None
+        self._lock = threading.RLock()
 
     def accept(self) -> None:
         """Finishes the record. The loop does this automatically when it asks for the next job."""
-        self._decide(pb.WORK_DECISION_ACCEPT)
+        self._finish(pb.WORK_DECISION_ACCEPT)
 
     def release(self, delay: float | None = None) -> None:
         """Releases the record for redelivery after the queue's back-off, or after `delay` seconds."""
-        self._decide(pb.WORK_DECISION_RELEASE, None if delay is None else round(delay * 1000))
+        # A release that fails has the same effect, so its result does not matter.
+        self._decide_by_default(pb.WORK_DECISION_RELEASE, None if delay is None else round(delay * 1000))
+        if self._decision != pb.WORK_DECISION_RELEASE and self._failure is None:
+            raise self._too_late(pb.WORK_DECISION_RELEASE)
 
     def reject(self) -> None:
         """Rejects the record. It becomes a dead letter if the queue has a topic for them."""
-        self._decide(pb.WORK_DECISION_REJECT)
+        self._finish(pb.WORK_DECISION_REJECT)
 
     def renew(self) -> None:
         """Gives the lock its full duration again. Call this before it expires."""
-        self._decide(pb.WORK_DECISION_RENEW)
+        self._stream.check_process()
+        if self._decision is not None:
+            raise self._too_late(pb.WORK_DECISION_RENEW)
+        self._confirm(pb.WORK_DECISION_RENEW)
 
-    def _decide(self, decision: pb.WorkDecision, delay_ms: int | None = None) -> None:
-        if not self._is_decided:
-            self._is_decided = decision != pb.WORK_DECISION_RENEW
-            acknowledge = pb.WorkAcknowledge(delivery_ids=[self._id], decision=decision, delay_ms=delay_ms)
-            self._stream.send(pb.WorkRequest(acknowledge=acknowledge))
+    def _finish(self, decision: pb.WorkDecision) -> None:
+        self._stream.check_process()
+        # The loop waits for this lock, so that it does not leave the queue before the decision is sent.
+        with self._lock:
+            if self._decision is None:
+                self._decision = decision
+                try:
+                    self._confirm(decision)
+                except HighwaterError as error:
+                    self._failure = error
+            if self._failure is not None:
+                raise self._failure
+            if self._decision != decision:
+                raise self._too_late(decision)
+
+    def _confirm(self, decision: pb.WorkDecision) -> None:
+        """Sends a decision, and waits until it has taken effect."""
+        result = self._stream.ask(self._request(decision, None), lambda response: self._find_result(response, decision))
+        if result.HasField("error"):
+            raise from_wire(result.error)
+
+    def _decide_by_default(self, decision: pb.WorkDecision, delay_ms: int | None = None) -> None:
+        """Sends a decision unless the job has one, and does not wait for its result."""
+        self._stream.check_process()
+        with self._lock:
+            if self._decision is None:
+                self._stream.send(self._request(decision, delay_ms))
+                self._decision = decision
+
+    def _request(self, decision: pb.WorkDecision, delay_ms: int | None) -> pb.WorkRequest:
+        acknowledge = pb.WorkAcknowledge(delivery_ids=[self._id], decision=decision, delay_ms=delay_ms)
+        return pb.WorkRequest(acknowledge=acknowledge)
+
+    def _find_result(self, response: pb.WorkResponse, decision: pb.WorkDecision) -> pb.WorkResult | None:
+        results = (result for result in response.results if result.delivery_id == self._id)
+        return next((result for result in results if result.decision == decision), None)
+
+    def _too_late(self, decision: pb.WorkDecision) -> HighwaterError:
+        asked, found = (
+            pb.WorkDecision.Name(it).removeprefix("WORK_DECISION_").lower() for it in (decision, self._decision)
+        )
+        message = (
+            f"can't {asked} the job at offset {self.record.offset} of {self.record.topic}-{self.record.partition}: "
+            f"it has the decision `{found}` already. A loop accepts its job when it asks for the next one, so run a "
+            "loop in each thread instead of handing jobs to a pool"
+        )
+        # A thread pool keeps an exception in a future, which the application may never look at.
+        log.error("%s", message)
+        return HighwaterError("INVALID_RECORD_STATE", message)
 
 
 class Worker(_Consumer[Job]):
@@ -173,9 +234,12 @@ class Worker(_Consumer[Job]):
                     job = Job(stream, delivery)
                     try:
                         yield job
-                        job.accept()
+                        job._decide_by_default(pb.WORK_DECISION_ACCEPT)
                     finally:
-                        job.release()
+                        if not stream.is_inherited():
+                            job._decide_by_default(pb.WORK_DECISION_RELEASE)
+        if stream.is_inherited():
+            return
         stream.send(pb.WorkRequest(leave=pb.WorkLeave()))
         with _leaving():
             for response in stream.finish():

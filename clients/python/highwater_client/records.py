@@ -1,6 +1,6 @@
 """The records that an application publishes and reads."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from highwater.v1 import records_pb2 as pb
@@ -8,9 +8,21 @@ from highwater.v1 import records_pb2 as pb
 Data = bytes | str | None
 """A key or a value. Text is encoded as UTF-8. None is null, which differs from an empty value."""
 
+Headers = Mapping[str, Data] | Sequence[tuple[str, Data]]
+"""A dict, or pairs of a name and a value. Several pairs can have the same name."""
+
 
 def _encode(data: Data) -> bytes | None:
     return data.encode() if isinstance(data, str) else data
+
+
+def _encode_headers(headers: Headers) -> Iterator[pb.RecordHeader]:
+    for pair in headers.items() if isinstance(headers, Mapping) else headers:
+        # A text of two characters would unpack into a name and a value.
+        if isinstance(pair, str | bytes):
+            raise TypeError(f"expected headers as a dict or as pairs of a name and a value, got the item {pair!r}")
+        name, value = pair
+        yield pb.RecordHeader(name=name, value=_encode(value))
 
 
 @dataclass(frozen=True)
@@ -19,7 +31,7 @@ class Message:
 
     value: Data
     key: Data = None
-    headers: Sequence[tuple[str, Data]] = ()
+    headers: Headers = ()
     partition: int | None = None
     timestamp_ms: int | None = None
 
@@ -27,7 +39,7 @@ class Message:
         return pb.PublishRecord(
             key=_encode(self.key),
             value=_encode(self.value),
-            headers=[pb.RecordHeader(name=name, value=_encode(value)) for name, value in self.headers],
+            headers=list(_encode_headers(self.headers)),
             partition=self.partition,
             timestamp_ms=self.timestamp_ms,
         )
