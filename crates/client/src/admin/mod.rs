@@ -131,15 +131,30 @@ impl Admin {
         Ok(created)
     }
 
-    /// Deletes a topic and its records.
+    /// Deletes a topic and its records. The request names the topic's id, if this client may see it. So a request that
+    /// is delayed can't delete a later topic of the same name.
     pub async fn delete_topic(&self, name: &str) -> Result<(), AdminError> {
         let what = format!("delete topic {name:?}");
-        let request = v1::DeleteTopicRequest { name: name.to_owned(), ..v1::DeleteTopicRequest::default() };
+        let known = match self.get_metadata(&what, vec![name.to_owned()]).await {
+            // `Delete` on the cluster allows the deletion of a topic that the user may not describe.
+            Err(error) if error.code == ErrorCode::TopicNotAuthorized => Vec::new(),
+            update => update?.topics,
+        };
+        let topic_id = known.into_iter().find(|info| info.name == name).map(|info| info.topic_id).unwrap_or_default();
+        let id = TopicId::from_slice(&topic_id);
+        let request = v1::DeleteTopicRequest { name: name.to_owned(), topic_id };
         let send = |channel| {
             let request = request.clone();
             async move { admin_client(channel).delete_topic(request).await }
         };
-        let deleted = self.call_change(&what, send).await?;
+        // A broker that does not know the id may be behind. Otherwise somebody else has deleted the topic.
+        let exists = || self.client.image().topic(name).is_some_and(|topic| Some(topic.id) == id);
+        let may_retry =
+            |error: &AdminError| is_not_applied(error) && (error.code != ErrorCode::UnknownTopicId || exists());
+        let deleted = match self.call(&what, send, may_retry).await {
+            Err(error) if error.code == ErrorCode::UnknownTopicId => Err(unknown_topic(&self.client, &what, name)),
+            other => other,
+        }?;
         let id = TopicId::from_slice(&deleted.topic_id);
         let gone = self.client.image_when(|image| image.topic(name).is_none_or(|topic| Some(topic.id) != id));
         // Waiting for this client's metadata is only a convenience: the topic is deleted in any case.
@@ -267,21 +282,26 @@ impl Admin {
     ) -> Result<Offset, AdminError> {
         let what = format!("delete records of {name}-{partition}");
         let topic = self.client.topic(name).await.ok_or_else(|| unknown_topic(&self.client, &what, name))?;
+        // With an exact offset, a request that is delayed or repeated deletes no newer records.
+        let before = match before {
+            Some(offset) => offset,
+            None => {
+                let ends =
+                    self.list_offsets_as(name, &[partition], OffsetAt::Latest, IsolationLevel::ReadUncommitted).await?;
+                let end = ends.first().and_then(|(_, found)| found.offset);
+                end.ok_or_else(|| AdminError::new(&what, ErrorCode::Internal, "the leader has sent no offset"))?
+            }
+        };
         let request = v1::DeleteRecordsRequest {
             topic_id: topic_id_bytes(topic.id),
             partition: partition.get(),
-            before_offset: before.map_or(-1, Offset::get),
+            before_offset: before.get(),
         };
         let send = |channel| {
             let request = request.clone();
             async move { admin_client(channel).delete_records(request).await }
         };
-        // Deleting up to the same offset twice is harmless, so this may be repeated like a read.
-        let response = match before {
-            Some(_) => self.call_read_only(&what, send).await,
-            None => self.call_change(&what, send).await,
-        };
-        Ok(Offset::new(response?.log_start_offset))
+        Ok(Offset::new(self.call_repeatable(&what, send).await?.log_start_offset))
     }
 
     /// Moves the leadership of each partition of these topics to its first replica, where that is in sync. An empty
