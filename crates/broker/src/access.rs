@@ -5,11 +5,12 @@
 //! - There is access control if this broker has super users (`security.super_users`), or if the cluster has ACLs. So no
 //!   setting of one broker turns the ACLs off. Without either, everybody may do everything. Clients can't cause
 //!   that: a broker without super users does not let them delete the last ACL.
-//! - Each decision uses the newest metadata that this broker has. A command that changes ACLs completes once all
-//!   unfenced brokers have that metadata.
+//! - Each decision uses the newest metadata that this broker has. A command that changes users or ACLs succeeds once
+//!   each broker has that metadata, or has lost its [`lease`]. Without a lease, every check of an ordinary user fails.
 //! - Before a broker has metadata, it rejects with an error after which clients try again. "Not authorized" would end
 //!   them.
 
+mod lease;
 mod suggestion;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ use highwater_types::{ErrorCode, MetadataVersion, PUBLISHER_PREFIX, RequestError
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
+use self::lease::AccessLease;
 use self::suggestion::flag_of;
 use crate::audit::AuditLimiter;
 use crate::client_errors::RecentClientErrors;
@@ -55,6 +57,7 @@ pub struct AccessControl {
     rules: RwLock<Option<Rules>>,
     /// Marked as changed whenever users or ACLs have changed. Sessions wait for this, and not for all metadata.
     changes: watch::Sender<()>,
+    lease: AccessLease,
     audit: AuditLimiter,
     client_errors: RecentClientErrors,
 }
@@ -82,6 +85,7 @@ impl AccessControl {
             applied: OnceLock::new(),
             rules: RwLock::default(),
             changes: watch::Sender::new(()),
+            lease: AccessLease::new(),
             audit: AuditLimiter::default(),
             client_errors: RecentClientErrors::default(),
         }
@@ -261,6 +265,7 @@ impl AccessControl {
         if !self.applies_to(caller) {
             return Ok(());
         }
+        self.check_lease(&caller.principal)?;
         match self.with_newest(|index| index.allows(&caller.principal, caller.address, operation, resource, name)) {
             Some(true) => Ok(()),
             Some(false) => Err(self.reject(caller, operation, resource, name)),
@@ -288,7 +293,7 @@ impl AccessControl {
         topic: &str,
     ) -> Result<(), RequestError> {
         if self.allows(caller, operation, ResourceType::Cluster, CLUSTER_NAME) {
-            Ok(())
+            self.check_cluster(caller, operation)
         } else {
             self.check_topic(caller, operation, topic)
         }

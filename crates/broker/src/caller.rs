@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use highwater_metadata::DEFAULT_LISTENER;
 use highwater_security::{ClientIdentity, Principal, Relay, ShareOwner};
+use highwater_types::MetadataVersion;
 
 /// The client, or the other broker, that sends a request.
 #[derive(Debug, Clone)]
@@ -24,6 +25,9 @@ pub struct Caller {
     /// The service of a broker that sends the request for this client. That service has counted the client, and charges
     /// its quotas.
     pub relay: Option<Relay>,
+    /// A metadata version that this broker had before the caller sent the request. The controllers reject the request's
+    /// commands if they have fenced this broker since. `None`: the request has not waited anywhere.
+    pub since: Option<MetadataVersion>,
 }
 
 impl Caller {
@@ -37,6 +41,7 @@ impl Caller {
             is_node: true,
             is_forwarding_broker: false,
             relay: None,
+            since: None,
         }
     }
 

@@ -32,8 +32,8 @@ use crate::requests::{AdminRequests, CoordinatorRequests, InsightRequests, Other
 use crate::scrape::BrokerScrape;
 use crate::share::{NodeCalls, ShareRequests};
 use crate::tasks::{
-    carry_proposals, commit_tiers, confirm_copies, follow_access, follow_metadata, measure, ping_brokers, purge_tiers,
-    report_disks, report_traffic, watch_delays,
+    carry_proposals, close_old_connections, commit_tiers, confirm_copies, follow_access, follow_metadata, measure,
+    ping_brokers, purge_tiers, renew_lease, report_disks, report_traffic, watch_delays,
 };
 use crate::transaction::complete;
 use crate::transaction::driver::ClusterLeaders;
@@ -154,6 +154,8 @@ impl BrokerParts {
         let verifier = self.connect_replicas(link, events, env);
         tasks.spawn(confirm_copies::run(partitions.clone(), others.clone()));
         tasks.spawn(ping_brokers::run(observer.clone(), link.clone()));
+        tasks.spawn(renew_lease::run(access.clone(), link.clone()));
+        tasks.spawn(close_old_connections::run(self.connections.clone(), link.clone()));
         let coordinators = self.start_coordinators(link, env);
         let own_report: Arc<dyn SelfReport> =
             Arc::new(OwnReporter::new(observer.clone(), coordinators.clone(), env.net.clone()));

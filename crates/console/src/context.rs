@@ -136,7 +136,7 @@ impl PageContext {
         request: &Parts,
     ) -> Result<Self, Problem> {
         // Only the metadata tells whether the cluster has users or ACLs.
-        broker.api.link.known_image().await?;
+        let since = broker.api.link.known_image().await?.version;
         let authentication = &broker.api.authentication;
         // The console is protected in the same way as `broker.listen`.
         let may_log_in = authentication.may_send_password(DEFAULT_LISTENER, peer);
@@ -156,6 +156,7 @@ impl PageContext {
             is_node: false,
             is_forwarding_broker: false,
             relay: None,
+            since: Some(since),
         };
         let params = Params::parse(request.uri.query().unwrap_or_default().as_bytes());
         let context = Self { broker, options, params, caller, session };

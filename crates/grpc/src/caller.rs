@@ -45,6 +45,7 @@ fn caller_from(extensions: &Extensions, headers: &http::HeaderMap) -> Caller {
         // A client could set the same header, so it counts only from nodes.
         is_forwarding_broker: is_node && is_marked_as_forwarded,
         relay: None,
+        since: connection.since,
     };
     match is_node.then(|| relay::decode(headers)).flatten() {
         Some((relay, client)) => Caller { relay: Some(relay), ..caller.acting_for(client) },

@@ -8,9 +8,12 @@ use highwater_diagnostics::{BrokerReport, CoordinatedGroups, JsonReport};
 use highwater_proto::internal::reports_client::ReportsClient;
 use highwater_proto::internal::{ReportBrokerRequest, ReportGroupsRequest};
 use highwater_proto::v1::admin_client::AdminClient;
+use highwater_proto::v1::data_client::DataClient;
 use highwater_proto::{MESSAGE_SIZE_MAX, request_error, topic_id_bytes, v1};
 use highwater_transport::Peers;
-use highwater_types::{BrokerId, ErrorCode, HostPort, Offset, PartitionId, RequestError, TopicId, TopicPartition};
+use highwater_types::{
+    BrokerId, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition,
+};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
@@ -75,18 +78,36 @@ impl OtherBrokers for GrpcBrokers {
         })
     }
 
+    fn high_watermark(&self, leader: &HostPort, tp: TopicPartition) -> BoxFuture<'_, Result<Offset, RequestError>> {
+        let mut client = DataClient::new(self.peers.channel(leader));
+        let endpoint = leader.clone();
+        let latest = v1::ListOffsetsPartition {
+            topic_id: topic_id_bytes(tp.topic),
+            partition: tp.partition.get(),
+            leader_epoch: LeaderEpoch::NONE.get(),
+            at: Some(v1::list_offsets_partition::At::Latest(true)),
+        };
+        let isolation_level = v1::IsolationLevel::ReadUncommitted.into();
+        let request = forwarded(v1::ListOffsetsRequest { partitions: vec![latest], isolation_level });
+        Box::pin(async move {
+            let found = reply(endpoint, client.list_offsets(request)).await?.partitions.pop();
+            let found = found.ok_or_else(|| RequestError::new(ErrorCode::Internal, "the leader has sent no offset"))?;
+            found.error.map_or(Ok(Offset::new(found.offset)), |error| Err(error.into()))
+        })
+    }
+
     fn delete_records(
         &self,
         leader: &HostPort,
         tp: TopicPartition,
-        before: Option<Offset>,
+        before: Offset,
     ) -> BoxFuture<'_, Result<Offset, RequestError>> {
         let mut client = self.client(leader);
         let endpoint = leader.clone();
         let request = forwarded(v1::DeleteRecordsRequest {
             topic_id: topic_id_bytes(tp.topic),
             partition: tp.partition.get(),
-            before_offset: before.map_or(-1, Offset::get),
+            before_offset: before.get(),
         });
         Box::pin(async move {
             let deleted = reply(endpoint, client.delete_records(request)).await?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use highwater_broker::controller_link::ClusterLink;
 use highwater_broker::requests::SelfReport;
 use highwater_diagnostics::{CoordinatedGroups, JsonReport};
+use highwater_metadata::CallOrigin;
 use highwater_proto::internal::reports_server::Reports;
 use highwater_proto::internal::{
     InspectPartitionsRequest, InspectPartitionsResponse, PingRequest, PingResponse, ReportBrokerRequest,
@@ -43,8 +44,12 @@ impl Reports for ReportsService {
 
     async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingResponse>, Status> {
         let image = self.link.image();
-        let is_unfenced = image.is_unfenced(BrokerId::new(request.get_ref().broker_id));
-        let fenced_in_version = if is_unfenced { 0 } else { image.version.get() };
+        let origin = request.metadata().get(CallOrigin::HEADER).and_then(|text| CallOrigin::parse(text.to_str().ok()?));
+        let is_unfenced = image.broker(BrokerId::new(request.get_ref().broker_id)).is_some_and(|caller| {
+            !caller.fenced && origin.is_none_or(|origin| origin.broker_epoch == caller.broker_epoch)
+        });
+        // With 0, this broker vouches for the caller. It must not do so before it has metadata.
+        let fenced_in_version = if is_unfenced { 0 } else { image.version.get().max(1) };
         Ok(Response::new(PingResponse { fenced_in_version, is_quick: self.link.is_quick() }))
     }
 }

@@ -91,7 +91,9 @@ impl ConnectionError {
             )
             | Self::SlowLogin
             | Self::Revoked => CloseReason::Login,
-            Self::Request(CloseConnection::Encode(_) | CloseConnection::NotReady) => CloseReason::NoResponse,
+            Self::Request(
+                CloseConnection::Encode(_) | CloseConnection::NotReady | CloseConnection::NoAccessLease(_),
+            ) => CloseReason::NoResponse,
             Self::Silent(_) | Self::SlowRequest => CloseReason::Silent,
         })
     }
@@ -194,7 +196,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
     };
     let memory = Arc::clone(io.memory());
     let connection_metrics = Arc::clone(io.metrics());
-    let unauthenticated = Some(io.info());
+    let info = io.info();
     let (reader, writer) = tokio::io::split(io);
     let writer = ResponseWriter::new(writer, memory.empty_share());
     let metrics = Arc::clone(&listener.api.metrics);
@@ -216,6 +218,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
             login,
             number,
             peer,
+            since: info.since,
             memory,
             client_id: OnceLock::new(),
             software: OnceLock::new(),
@@ -229,7 +232,7 @@ pub(crate) async fn serve(io: GuardedIo, listener: Arc<KafkaListener>) {
         writer,
         produce_requests: Pipeline::new(),
         gates: RequestGates::default(),
-        unauthenticated,
+        unauthenticated: Some(info),
         next_request: None,
         in_progress: None,
         silence_timer: Box::pin(tokio::time::sleep(idle)),
@@ -449,8 +452,9 @@ impl Connection {
         if self.client.login.has_ended() && !belongs_to_login {
             return Err(CloseConnection::LoginEnded { api: api.key });
         }
-        if self.client.login.principal().is_none() && !belongs_to_login {
-            return Err(CloseConnection::NotLoggedIn { api: api.key });
+        if !belongs_to_login {
+            let user = self.client.login.principal().ok_or(CloseConnection::NotLoggedIn { api: api.key })?;
+            self.listener.api.access.wait_for_lease(user).await.map_err(CloseConnection::NoAccessLease)?;
         }
         if api.key != ApiKey::ApiVersions {
             self.client.heartbeats.on_request(Instant::now);

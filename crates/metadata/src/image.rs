@@ -300,6 +300,9 @@ pub struct ClusterImage {
     /// the old data directories registers as drained, and stays here until an operator undrains it: a supervisor may
     /// have restarted it on a machine that is about to be taken away. One with empty data directories is a new broker.
     pub removed_brokers: BTreeMap<BrokerId, IncarnationId>,
+    /// The version in which each broker's process was last unfenced after it had been fenced.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub returned_brokers: BTreeMap<BrokerId, MetadataVersion>,
     /// The paths of the data directories in which brokers create no logs (KIP-1066). No set is empty.
     pub cordoned_data_dirs: BTreeMap<BrokerId, BTreeSet<String>>,
     /// The newest events, oldest first; at most [`EVENTS_MAX`](crate::EVENTS_MAX).

@@ -44,6 +44,7 @@ mod features;
 mod group_configs;
 mod history;
 mod image;
+mod left_behind;
 mod local_log;
 mod mirror;
 mod move_end;
@@ -88,6 +89,7 @@ pub use image::{
     BrokerEpochCounter, BrokerState, BrokerStatus, ClusterImage, ControllerState, CreatedPartitions, DEFAULT_LISTENER,
     JsonError, NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
 };
+pub use left_behind::{ACCESS_LEASE, CallOrigin};
 pub use local_log::{Fate, LeaderConfirmation, LeaderCopy, LogExtent, RetiredLog, Retirement};
 pub use mirror::{
     EPOCHS_ABOVE_SOURCE, MIRRORED_BY_KEY, MIRRORED_CONFIGS, Mirror, MirrorCommand, MirrorState, MirrorUpdate,

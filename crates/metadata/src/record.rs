@@ -265,11 +265,15 @@ impl ClusterImage {
             Record::BrokerRegistered { broker } => {
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(broker.broker_epoch.next()));
                 self.brokers.insert(broker.id, broker.clone());
+                self.returned_brokers.remove(&broker.id);
                 if !broker.drained {
                     self.removed_brokers.remove(&broker.id);
                 }
             }
             Record::BrokerChanged { broker, broker_epoch, fenced, shutting_down, at, .. } => {
+                if !fenced {
+                    self.note_unfencing(*broker);
+                }
                 let state = self.brokers.get_mut(broker).filter(|b| b.broker_epoch == *broker_epoch);
                 let unknown = || ReplayError::UnknownBroker { version, broker: *broker, broker_epoch: *broker_epoch };
                 let state = state.ok_or_else(unknown)?;
@@ -424,6 +428,7 @@ impl ClusterImage {
         if let Some(removed) = self.brokers.remove(&broker) {
             self.removed_brokers.insert(broker, removed.incarnation);
         }
+        self.returned_brokers.remove(&broker);
         self.throttles.forget(broker);
         self.cordoned_data_dirs.remove(&broker);
     }

@@ -11,8 +11,10 @@
 //!   part of [`connections_max`](highwater_settings::Limits::connections_max) is reserved for it.
 //! - On all listeners, connections that have not authenticated are limited, and are evicted for newer ones
 //!   ([`SlotPool`]).
+//! - The connections of clients are closed when the broker returns after it was fenced ([`returns`]).
 
 mod memory;
+mod returns;
 mod unread;
 mod watchdog;
 
@@ -33,13 +35,14 @@ use highwater_env::{BoxedIo, FIRST_BYTES, FairSlots, Listener, LogLimiter, Peer,
 use highwater_metadata::NODES_LISTENER;
 use highwater_security::Principal;
 use highwater_settings::Limits;
-use highwater_types::{ErrorCode, RequestError};
+use highwater_types::{ErrorCode, MetadataVersion, RequestError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
 pub use self::memory::{ClientBudgets, ConnectionMemory, ResponseShare, SMALL_RESPONSE_BYTES};
+use self::returns::{ReturnWatch, Returns};
 pub use self::unread::{StreamReader, UnreadData};
 use self::watchdog::Watchdog;
 use crate::metrics::{ConnectionMetrics, TooSlow};
@@ -65,6 +68,7 @@ pub struct ConnectionLimiter {
     /// The number of open client connections from each address.
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
     rejections: LogLimiter,
+    returns: Returns,
     /// Is told why each connection of a client is closed before its first request.
     pub on_rejection: OnceLock<RejectionObserver>,
     /// The time within which a new connection must begin to send.
@@ -92,6 +96,8 @@ struct AdmittedConnection {
     slot: Arc<ConnectionSlot<ConnectionPermit>>,
     eviction: Eviction,
     user: Arc<UserSlot>,
+    /// `None` for the connection of a node.
+    returns: Option<ReturnWatch>,
 }
 
 /// Counts a connection for the first user who authenticates on it.
@@ -126,6 +132,7 @@ impl ConnectionLimiter {
             users: FairSlots::new(clients),
             addresses: Mutex::default(),
             rejections: LogLimiter::default(),
+            returns: Returns::default(),
             on_rejection: OnceLock::new(),
             handshake: Duration::from_millis(limits.handshake_ms),
             budgets: ClientBudgets::new(limits),
@@ -148,6 +155,11 @@ impl ConnectionLimiter {
         self.addresses.lock().iter().map(|(address, open)| (*address, *open as u64)).max_by_key(|(_, open)| *open)
     }
 
+    /// Closes the open connections of clients, if `returned_in` is a later return of the broker than the last one.
+    pub fn close_clients_from_before(&self, returned_in: MetadataVersion) {
+        self.returns.note(returned_in);
+    }
+
     pub(crate) fn note_rejection(&self, address: Option<IpAddr>, why: &dyn Display) {
         if let Some(observer) = self.on_rejection.get() {
             observer(address, why);
@@ -167,6 +179,7 @@ impl ConnectionLimiter {
             slot,
             eviction,
             user: Arc::new(UserSlot { users: self.users.clone(), taken: OnceLock::new() }),
+            returns: (listener != NODES_LISTENER).then(|| self.returns.watch()),
         })
     }
 
@@ -222,6 +235,8 @@ pub struct ConnectionInfo {
     pub listener: Arc<str>,
     /// The client or node at the other end.
     pub peer: Peer,
+    /// A metadata version that the broker had before it accepted the connection. `None` for the connection of a node.
+    pub since: Option<MetadataVersion>,
     /// The connection's slot. It is gone if the connection is closed.
     slot: Weak<ConnectionSlot<ConnectionPermit>>,
     user: Weak<UserSlot>,
@@ -268,6 +283,7 @@ impl ConnectionInfo {
         Self {
             listener: listener.into(),
             peer: Peer::at(IpAddr::from([127, 0, 0, 1])),
+            since: None,
             slot: Weak::new(),
             user: Weak::new(),
             memory: ConnectionMemory::unlimited(),
@@ -408,6 +424,7 @@ impl GuardedIo {
         ConnectionInfo {
             listener: Arc::clone(&self.listener),
             peer: self.peer().clone(),
+            since: self.slot.returns.as_ref().map(|returns| returns.since),
             slot: Arc::downgrade(&self.slot.slot),
             user: Arc::downgrade(&self.slot.user),
             memory: Arc::clone(self.memory()),
@@ -428,6 +445,7 @@ impl GuardedIo {
 
     /// Fails if the connection has to close. Otherwise arranges for the task to be woken for the next check.
     fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.is_aborted = self.is_aborted || self.slot.returns.as_mut().is_some_and(|watch| watch.has_returned(cx));
         if !self.is_aborted && self.slot.eviction.poll(cx).is_ready() {
             self.abort_as_too_slow(TooSlow::Handshake);
         }

@@ -10,8 +10,20 @@ use super::{Authentication, Session};
 
 impl Authentication {
     /// Finds out who sends an HTTP request: by its header `authorization` or, without one, by the certificate of the
-    /// connection. Fails if the listener needs authentication, and there is none.
+    /// connection. Fails if the listener needs authentication, and there is none. Also fails if this broker may have
+    /// missed a revocation of that user.
     pub async fn by_http_header(
+        &self,
+        listener: &str,
+        peer: &Peer,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Session, RequestError> {
+        let session = self.identify(listener, peer, authorization).await?;
+        self.access.wait_for_lease(session.principal()).await?;
+        Ok(session)
+    }
+
+    async fn identify(
         &self,
         listener: &str,
         peer: &Peer,

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use highwater_env::LogLimiter;
-use highwater_metadata::{ClusterImage, Command, CommandResponse, NodeCommand};
+use highwater_metadata::{CallOrigin, ClusterImage, Command, CommandResponse, NodeCommand};
 use highwater_proto::internal::controller_client::ControllerClient;
 use highwater_proto::internal::{
     DescribeQuorumRequest, DescribeQuorumResponse, DescribeSilentRequest, DescribeSilentResponse, ExecuteRequest,
@@ -15,9 +15,10 @@ use highwater_replica::NewestVersion;
 use highwater_types::{ControllerId, ErrorCode, HostPort, MetadataVersion, RequestError};
 use tokio::time::Instant;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::{ClusterLink, LinkContext, LinkMetrics};
+use crate::caller::Caller;
 
 pub(super) type Client = ControllerClient<Channel>;
 
@@ -109,18 +110,73 @@ fn shutting_down() -> RequestError {
     RequestError::new(ErrorCode::BrokerShuttingDown, "this broker is shutting down; try another one")
 }
 
+/// Returns the error for a client whose request the controller has rejected. If this broker was left behind, the client
+/// can repeat the request.
+fn for_client(error: RequestError) -> RequestError {
+    match error.code {
+        ErrorCode::StaleBrokerEpoch => RequestError::new(ErrorCode::ControllerNotAvailable, error.message),
+        _ => error,
+    }
+}
+
 impl ClusterLink {
+    /// Returns a call that names this process as its origin. `since`: see [`Caller::since`].
+    pub(crate) fn with_origin<T>(&self, message: T, since: Option<MetadataVersion>) -> Request<T> {
+        let since = since.unwrap_or_else(|| self.image().version);
+        let origin = CallOrigin { broker: self.broker(), broker_epoch: self.broker_epoch(), since };
+        let mut request = Request::new(message);
+        let header = origin.to_string().parse().expect("numbers and spaces are valid in a header");
+        request.metadata_mut().insert(CallOrigin::HEADER, header);
+        request
+    }
+
+    /// Returns a function that makes the call for `caller`, once for each attempt.
+    fn calls_for<T: Clone>(&self, caller: &Caller, message: T) -> impl Fn() -> Request<T> {
+        let since = caller.since.unwrap_or_else(|| self.image().version);
+        move || self.with_origin(message.clone(), Some(since))
+    }
+
     /// Has the active controller carry out `command`. Waits until this broker's own metadata shows the effect, so that
     /// the next client that asks here sees it.
     pub async fn execute(
         &self,
         command: impl Into<Command>,
     ) -> Result<(CommandResponse, MetadataVersion), RequestError> {
+        let request = ExecuteRequest { command: command.into().to_json().into() };
+        self.send_command(|| Request::new(request.clone())).await
+    }
+
+    /// Does the same as [`Self::execute`] for a client. Fails if this broker was fenced while it held the request.
+    pub async fn execute_for(&self, caller: &Caller, command: Command) -> Result<CommandResponse, RequestError> {
+        let request = ExecuteRequest { command: command.to_json().into() };
+        let sent = self.send_command(self.calls_for(caller, request)).await;
+        sent.map(|(response, _)| response).map_err(for_client)
+    }
+
+    /// Fails if this broker was fenced while it held the request of `caller`, or if the controllers can't tell.
+    pub(crate) async fn confirm_request(&self, caller: &Caller) -> Result<(), RequestError> {
+        self.execute_for(caller, self.confirmation().into()).await.map(drop)
+    }
+
+    /// Waits until this broker has all metadata that was committed before this call. The caller sets a timeout.
+    pub(crate) async fn catch_up(&self) -> Result<(), RequestError> {
+        let (_, version) = self.execute(self.confirmation()).await?;
+        let mut images = self.subscribe();
+        images.wait_for(|image| image.version >= version).await.map(drop).map_err(|_| shutting_down())
+    }
+
+    fn confirmation(&self) -> NodeCommand {
+        NodeCommand::ConfirmMetadata { broker: self.broker(), broker_epoch: self.broker_epoch() }
+    }
+
+    async fn send_command(
+        &self,
+        request: impl Fn() -> Request<ExecuteRequest>,
+    ) -> Result<(CommandResponse, MetadataVersion), RequestError> {
         let deadline = Instant::now() + COMMAND_TIMEOUT;
         LinkMetrics::add(&self.shared.metrics.commands, 1);
-        let request = ExecuteRequest { command: command.into().to_json().into() };
         let ask = |mut client: Client| {
-            let request = request.clone();
+            let request = request();
             async move { client.execute(request).await }
         };
         let response = self.shared.call(COMMAND_TIMEOUT, ask).await?;
@@ -140,8 +196,7 @@ impl ClusterLink {
         Box::new(move || {
             let (link, warnings) = shared.clone();
             Box::pin(async move {
-                let command = NodeCommand::ConfirmMetadata { broker: link.broker(), broker_epoch: link.broker_epoch() };
-                let confirmed = link.execute(command).await;
+                let confirmed = link.execute(link.confirmation()).await;
                 if let Err(error) = &confirmed
                     && warnings.admit().is_some()
                 {
@@ -217,19 +272,28 @@ impl ClusterLink {
         Some(response.ok()?.ok()?.into_inner())
     }
 
-    pub async fn add_controller(&self, id: ControllerId, endpoint: HostPort) -> Result<(), RequestError> {
+    pub async fn add_controller(
+        &self,
+        caller: &Caller,
+        id: ControllerId,
+        endpoint: HostPort,
+    ) -> Result<(), RequestError> {
         let endpoint = v1::Endpoint::from(&endpoint);
         let request = v1::AddControllerRequest { controller_id: id.get(), endpoint: Some(endpoint) };
+        let request = self.calls_for(caller, request);
         let ask = |mut client: Client| {
-            let request = request.clone();
+            let request = request();
             async move { client.add_controller(request).await }
         };
-        self.shared.call(MEMBERSHIP_TIMEOUT, ask).await.map(|_| ())
+        self.shared.call(MEMBERSHIP_TIMEOUT, ask).await.map(drop).map_err(for_client)
     }
 
-    pub async fn remove_controller(&self, id: ControllerId) -> Result<(), RequestError> {
-        let request = v1::RemoveControllerRequest { controller_id: id.get() };
-        let ask = |mut client: Client| async move { client.remove_controller(request).await };
-        self.shared.call(MEMBERSHIP_TIMEOUT, ask).await.map(|_| ())
+    pub async fn remove_controller(&self, caller: &Caller, id: ControllerId) -> Result<(), RequestError> {
+        let request = self.calls_for(caller, v1::RemoveControllerRequest { controller_id: id.get() });
+        let ask = |mut client: Client| {
+            let request = request();
+            async move { client.remove_controller(request).await }
+        };
+        self.shared.call(MEMBERSHIP_TIMEOUT, ask).await.map(drop).map_err(for_client)
     }
 }

@@ -35,6 +35,9 @@ pub trait LocalPartitions: Send + Sync + 'static {
     /// Begins to move the log of a partition to the data directory with this path.
     fn move_log(&self, tp: TopicPartition, path: &str) -> Result<(), RequestError>;
 
+    /// Returns the high watermark. Fails if this broker does not lead the partition, or does not know it yet.
+    fn high_watermark(&self, tp: TopicPartition) -> BoxFuture<'_, Result<Offset, RequestError>>;
+
     /// Moves the log start offset up to `before`, or to the high watermark if it is `None`. Returns the new log start
     /// offset.
     fn delete_records(&self, tp: TopicPartition, before: Option<Offset>)
@@ -54,11 +57,13 @@ pub trait OtherBrokers: Send + Sync + 'static {
         partitions: Vec<PartitionId>,
     ) -> BoxFuture<'_, Result<PartitionResults<DescribedPartition>, RequestError>>;
 
+    fn high_watermark(&self, leader: &HostPort, tp: TopicPartition) -> BoxFuture<'_, Result<Offset, RequestError>>;
+
     fn delete_records(
         &self,
         leader: &HostPort,
         tp: TopicPartition,
-        before: Option<Offset>,
+        before: Offset,
     ) -> BoxFuture<'_, Result<Offset, RequestError>>;
 
     /// With `without_replicas`, the broker leaves out which partitions are in which data directory.
@@ -227,7 +232,7 @@ impl AdminRequests {
             Some(user) => Command::OfUser { user, command },
             None => Command::Admin(command),
         };
-        let response = self.link.execute(command).await.map(|(response, _)| response);
+        let response = self.link.execute_for(caller, command).await;
         match change {
             Some(change) => change.end(response),
             None => response,
@@ -346,19 +351,31 @@ impl AdminRequests {
     }
 
     /// Has the partition's leader delete records.
+    ///
+    /// Either broker may be paused at any step. So "all records" becomes an offset first, and the controllers then
+    /// confirm that the request is not late. A deletion that is delayed after that spares all newer records.
     async fn delete_at_leader(
         &self,
         caller: &Caller,
         tp: TopicPartition,
         before: Option<Offset>,
     ) -> Result<Offset, RequestError> {
-        if !caller.is_forwarding_broker {
-            let (leader, endpoint) = leader_of(&self.link.image(), tp)?;
-            if leader != self.link.broker() {
-                return self.others.delete_records(&endpoint, tp, before).await;
-            }
+        if caller.is_forwarding_broker {
+            return self.local.delete_records(tp, before).await;
         }
-        self.local.delete_records(tp, before).await
+        let (leader, endpoint) = leader_of(&self.link.image(), tp)?;
+        let is_local = leader == self.link.broker();
+        let before = match before {
+            Some(offset) => offset,
+            None if is_local => self.local.high_watermark(tp).await?,
+            None => self.others.high_watermark(&endpoint, tp).await?,
+        };
+        self.link.confirm_request(caller).await?;
+        if is_local {
+            self.local.delete_records(tp, Some(before)).await
+        } else {
+            self.others.delete_records(&endpoint, tp, before).await
+        }
     }
 
     /// Asks the leaders of partitions for their state. `partitions`: empty for all of the topic.

@@ -185,13 +185,13 @@ impl AdminRequests {
     ) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
         let change = AdminChange::begin(caller, "add controller", format!("{id} at {endpoint}"))?;
-        change.end(self.link.add_controller(id, endpoint).await)
+        change.end(self.link.add_controller(caller, id, endpoint).await)
     }
 
     pub async fn remove_controller(&self, caller: &Caller, id: ControllerId) -> Result<(), RequestError> {
         self.access.check_cluster(caller, Operation::Alter)?;
         let change = AdminChange::begin(caller, "remove controller", id.to_string())?;
-        change.end(self.link.remove_controller(id).await)
+        change.end(self.link.remove_controller(caller, id).await)
     }
 }
 

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use highwater_replica::Partitions;
 use highwater_replica::partition::partition_error;
 use highwater_storage::DataDir;
-use highwater_types::{ErrorCode, Offset, RequestError, TopicPartition};
+use highwater_types::{ErrorCode, IsolationLevel, LeaderEpoch, Offset, OffsetAt, RequestError, TopicPartition};
 use highwater_views::ReplicaProgress;
 
 use super::{DescribedPartition, LocalPartitions, LogDir};
@@ -63,6 +63,15 @@ impl LocalPartitions for Partitions {
 
     fn move_log(&self, tp: TopicPartition, path: &str) -> Result<(), RequestError> {
         self.request_log_move(tp, path)
+    }
+
+    fn high_watermark(&self, tp: TopicPartition) -> BoxFuture<'_, Result<Offset, RequestError>> {
+        Box::pin(async move {
+            let isolation = IsolationLevel::ReadUncommitted;
+            let found = async { self.find(tp)?.find_offset(LeaderEpoch::NONE, OffsetAt::Latest, isolation).await };
+            let found = found.await.map_err(|error| partition_error(&error, &self.image()))?;
+            Ok(found.offset.expect("every log has an end"))
+        })
     }
 
     fn delete_records(

@@ -3,6 +3,7 @@
 //! Followers notice a leader that they can't reach. Only pings notice a broker that leads nothing, such as one whose
 //! name still resolves to its old address. The controllers then keep leadership away from it, and findings name it. A
 //! broker without controllers learns from the responses whether it is [isolated](crate::controller_link::Isolation).
+//! The responses also renew its access lease, so that it serves its users while all controllers are down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use highwater_proto::internal::reports_client::ReportsClient;
 use highwater_types::{BrokerEpoch, BrokerId, MetadataVersion};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::access::AccessControl;
 use crate::controller_link::{ClusterLink, PeerSpeed};
 use crate::insight::Observer;
 
@@ -62,7 +64,7 @@ async fn ping_until_removed(observer: &Observer, link: &ClusterLink, id: BrokerI
         }
         let has_changed = |image: &Arc<ClusterImage>| image.broker(id).map(state_of) != Some(state_of(&broker));
         let ping_and_pause = async {
-            let speed = ping(link, &broker).await;
+            let speed = ping(&observer.access, link, &broker).await;
             note(speed);
             sleep(if speed.is_some() { PAUSE } else { RETRY_PAUSE }).await;
         };
@@ -79,12 +81,16 @@ async fn ping_until_removed(observer: &Observer, link: &ClusterLink, id: BrokerI
 }
 
 /// Returns `None` if there is no response.
-async fn ping(link: &ClusterLink, broker: &BrokerState) -> Option<PeerSpeed> {
+async fn ping(access: &AccessControl, link: &ClusterLink, broker: &BrokerState) -> Option<PeerSpeed> {
     let began = Instant::now();
     let mut client = ReportsClient::new(link.peers().channel(&broker.internal_endpoint));
     let request = PingRequest { broker_id: link.broker().get(), padding: PADDING.into() };
-    let response = timeout(TIMEOUT, client.ping(request)).await.ok()?.ok()?;
-    link.note_fenced_in(MetadataVersion::new(response.get_ref().fenced_in_version));
+    let response = timeout(TIMEOUT, client.ping(link.with_origin(request, None))).await.ok()?.ok()?;
+    let fenced_in = MetadataVersion::new(response.get_ref().fenced_in_version);
+    link.note_fenced_in(fenced_in);
+    if fenced_in == MetadataVersion::ZERO && !link.is_fenced() {
+        access.lease().note_voucher(broker.id, began, &link.image());
+    }
     Some(PeerSpeed {
         round_trip: began.elapsed(),
         measured_at: Instant::now(),

@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use highwater_metadata::ClusterImage;
+use highwater_metadata::{BrokerState, ClusterImage};
 use highwater_types::{BrokerEpoch, BrokerId, MetadataVersion};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
+use super::revocations::Revocations;
 use crate::raft::AppliedState;
 
 /// The newest version that each broker has applied to its partitions, as its heartbeats say. A version that an
@@ -15,6 +17,7 @@ use crate::raft::AppliedState;
 #[derive(Clone, Default)]
 pub(crate) struct AppliedVersions {
     brokers: Arc<watch::Sender<BTreeMap<BrokerId, (BrokerEpoch, MetadataVersion)>>>,
+    revocations: Arc<Mutex<Revocations>>,
 }
 
 impl AppliedVersions {
@@ -25,6 +28,17 @@ impl AppliedVersions {
             *newest = (*newest).max((broker_epoch, version));
             is_newer
         });
+    }
+
+    /// Returns what is known about the brokers that lack a change of users or ACLs.
+    pub(super) fn revocations(&self) -> MutexGuard<'_, Revocations> {
+        self.revocations.lock()
+    }
+
+    /// Returns the version that the registered process of `broker` has applied.
+    pub(super) fn of(&self, broker: &BrokerState) -> MetadataVersion {
+        let newest = self.brokers.borrow().get(&broker.id).copied();
+        newest.filter(|(epoch, _)| *epoch == broker.broker_epoch).map_or(MetadataVersion::ZERO, |(_, version)| version)
     }
 
     /// Waits until every unfenced broker has applied `version`. A broker that is fenced meanwhile is not waited

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use highwater_env::Net;
 use highwater_env::Peer;
-use highwater_metadata::{Command, CommandResponse, NodeCommand};
+use highwater_metadata::{AdminCommand, CallOrigin, Command, CommandResponse, NodeCommand};
 use highwater_proto::internal::broker_message::Message as FromBroker;
 use highwater_proto::internal::controller_message::Message as ToBroker;
 use highwater_proto::internal::controller_server::Controller as ControllerService;
@@ -20,6 +20,7 @@ use highwater_proto::{status_from_error, v1};
 use highwater_types::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, MetadataVersion, NodeName};
 use openraft::rt::WatchReceiver;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -39,6 +40,10 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time for which a response waits until all brokers have applied the change. A slow broker does not
 /// delay it further.
 const APPLIED_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for a change of users or ACLs, until no broker decides by the old ones. By default, a silent broker is
+/// fenced after 3 s, and its lease is over 3 s later. Brokers wait 10 s for a response.
+const REVOCATION_TIMEOUT: Duration = Duration::from_secs(8);
+const REVOCATION_POLL: Duration = Duration::from_millis(25);
 /// A stream is closed if the broker does not register within this time.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of messages that may wait for a broker that does not read its stream.
@@ -88,6 +93,23 @@ impl ControllerCalls {
         }
     }
 
+    /// Fails if the call comes from a broker that was left behind after the call had begun.
+    fn check_origin<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        self.check_active()?;
+        let Some(header) = request.metadata().get(CallOrigin::HEADER) else { return Ok(()) };
+        let origin = header.to_str().ok().and_then(CallOrigin::parse);
+        let origin = origin.ok_or_else(|| invalid(format!("the header {} is malformed", CallOrigin::HEADER)))?;
+        if !self.applied.image().was_left_behind(origin) {
+            return Ok(());
+        }
+        let message = format!(
+            "broker {} is fenced, or was fenced while it held the request, so the request may be outdated; nothing \
+             was changed; send it again",
+            origin.broker
+        );
+        Err(reject(v1::Error::new(ErrorCode::StaleBrokerEpoch, message)))
+    }
+
     async fn submit(&self, command: impl Into<Command>) -> Result<AppliedCommand, Status> {
         self.check_active()?;
         self.proposals.submit(command.into(), COMMAND_TIMEOUT).await.map_err(reject)
@@ -111,6 +133,39 @@ impl ControllerCalls {
             }
         }
     }
+
+    /// Waits until no broker decides by users or ACLs from before `version`. Fails at `deadline`, or if another
+    /// controller takes over.
+    async fn wait_until_revoked(&self, version: MetadataVersion, deadline: Instant) -> Result<(), Status> {
+        let revocation = self.applied_versions.revocations().begin(version);
+        let activation = *self.role.borrow();
+        self.wait_until_applied_by_all(version).await;
+        loop {
+            let (image, now) = (self.applied.image(), Instant::now());
+            let applied = |broker: &_| self.applied_versions.of(broker);
+            let outdated = self.applied_versions.revocations().find_outdated(&revocation, &image, applied, now);
+            if outdated.is_empty() {
+                return Ok(());
+            }
+            if now >= deadline || self.check_active().ok() != Some(activation) {
+                let brokers = outdated.iter().map(|id| format!("broker {id}")).collect::<Vec<_>>().join(", ");
+                let message = format!(
+                    "the change is stored, but these brokers have not confirmed it, and may still use the old users \
+                     and ACLs: {brokers}; start them or repair their network, and repeat the command"
+                );
+                return Err(reject(v1::Error::new(ErrorCode::RequestTimedOut, message)));
+            }
+            tokio::time::sleep(REVOCATION_POLL).await;
+        }
+    }
+}
+
+/// Returns whether `command` can take access away. A new ACL can: it may deny, or be the first one of a resource.
+fn may_revoke(command: &AdminCommand) -> bool {
+    matches!(
+        command,
+        AdminCommand::CreateAcls { .. } | AdminCommand::DeleteAcls { .. } | AdminCommand::AlterCredentials { .. }
+    )
 }
 
 #[tonic::async_trait]
@@ -202,7 +257,8 @@ impl ControllerService for ControllerCalls {
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
         let peer = request.extensions().get::<Peer>().cloned().unwrap_or_default();
-        let command = Command::from_json(&request.into_inner().command).map_err(|error| invalid(error.to_string()))?;
+        let arrived = Instant::now();
+        let command = Command::from_json(&request.get_ref().command).map_err(|error| invalid(error.to_string()))?;
         let settings = &self.config.settings;
         let command = match command {
             Command::Admin(_) | Command::OfUser { .. } => {
@@ -226,9 +282,16 @@ impl ControllerService for ControllerCalls {
             // These follow from the brokers' sessions, or are the controller's own.
             Command::Node(_) => return Err(invalid("only admin commands, tiers and producer ids can be asked for")),
         };
+        self.check_origin(&request)?;
+        if let Command::Node(NodeCommand::ConfirmMetadata { broker, .. }) = command {
+            self.applied_versions.revocations().note_confirmation(broker, arrived);
+        }
         let is_visible_to_clients = command.as_admin().is_some();
+        let is_revocation = command.as_admin().is_some_and(may_revoke);
         let decided = self.submit(command).await?;
-        if is_visible_to_clients {
+        if is_revocation {
+            self.wait_until_revoked(decided.version, arrived + REVOCATION_TIMEOUT).await?;
+        } else if is_visible_to_clients {
             self.wait_until_applied_by_all(decided.version).await;
         }
         Ok(Response::new(ExecuteResponse {
@@ -280,7 +343,7 @@ impl ControllerService for ControllerCalls {
         &self,
         request: Request<v1::AddControllerRequest>,
     ) -> Result<Response<v1::AddControllerResponse>, Status> {
-        self.check_active()?;
+        self.check_origin(&request)?;
         let request = request.into_inner();
         let endpoint = request.endpoint.ok_or_else(|| invalid("the new controller's endpoint is missing"))?;
         let endpoint = convert::endpoint_of(endpoint).map_err(reject)?;
@@ -297,7 +360,7 @@ impl ControllerService for ControllerCalls {
         &self,
         request: Request<v1::RemoveControllerRequest>,
     ) -> Result<Response<v1::RemoveControllerResponse>, Status> {
-        self.check_active()?;
+        self.check_origin(&request)?;
         self.membership.remove(ControllerId::new(request.into_inner().controller_id)).await.map_err(reject)?;
         Ok(Response::new(v1::RemoveControllerResponse {}))
     }

@@ -7,6 +7,7 @@ mod controller;
 mod convert;
 mod metadata_redirect;
 mod outbox;
+mod revocations;
 mod session;
 
 pub(crate) use applied_versions::AppliedVersions;

@@ -163,6 +163,8 @@ pub(crate) struct ClientInfo {
     /// A number for this connection that is unique in this process.
     pub number: u64,
     pub peer: Option<IpAddr>,
+    /// See [`Caller::since`].
+    pub since: Option<MetadataVersion>,
     pub memory: Arc<ConnectionMemory>,
     /// The client id in the client's first request that has one. Clients do not change it.
     pub client_id: OnceLock<Arc<str>>,
@@ -221,6 +223,7 @@ impl Call {
             is_node: false,
             is_forwarding_broker: false,
             relay: None,
+            since: self.client.since,
         }
     }
 
@@ -314,6 +317,9 @@ pub(crate) enum CloseConnection {
     /// again.
     #[error("this broker has not heard from a controller yet")]
     NotReady,
+    /// This broker may have missed a revocation. No error code would send the client to another broker.
+    #[error("{}", .0.message)]
+    NoAccessLease(RequestError),
     #[error("the client sent a request of {api:?} before it had authenticated")]
     NotLoggedIn { api: ApiKey },
     #[error("the client has failed to authenticate")]

@@ -16,6 +16,7 @@ mod features;
 mod group_configs;
 mod history;
 mod invariants;
+mod left_behind;
 mod log_search;
 mod mirrors;
 mod partitions;

@@ -18,7 +18,7 @@ use super::{PAUSE, retry, sleep_unless_stopped};
 use crate::history::{Event, History, RecordId, checksum, payload};
 
 /// The controllers respond to a command once all unfenced brokers have applied it. They leave a broker out only after a
-/// session timeout, which is 3 s by default. So a faster response speaks for all brokers.
+/// session timeout, which is 3 s by default. So a faster response shows that no broker is stalled.
 const QUICK: Duration = Duration::from_secs(1);
 /// The time for which a change of permissions is tried.
 const CHANGE_MAX: Duration = Duration::from_secs(20);
@@ -112,26 +112,31 @@ impl ChangingPermissions {
         retry(CHANGE_MAX, || admin.create_acls(&new)).await
     }
 
-    /// Returns whether all unfenced brokers certainly decide by these ACLs, which are sorted.
-    ///
-    /// Faults make that uncertain. Example: a broker hangs with the request to delete an ACL. The client deletes the
-    /// ACL through another broker, and creates it again. Then the first broker goes on, and deletes the new ACL.
-    async fn are_in_force(&self, acls: &[Acl]) -> Result<bool, AdminError> {
-        let admin = self.admin.admin();
+    /// Returns whether the cluster has these ACLs, which are sorted. The network may have delayed an earlier request on
+    /// its way to a healthy broker.
+    async fn are_stored(&self, acls: &[Acl]) -> Result<bool, AdminError> {
+        let mut found = self.admin.admin().describe_acls(&self.filter()).await?;
+        found.sort();
+        Ok(found == acls)
+    }
+
+    async fn set_quota(&self, quota: f64) -> Result<(), AdminError> {
         let entity = QuotaEntity::User(Some(self.user.clone()));
+        self.admin.admin().alter_quotas(&entity, &[(QuotaKey::ProducerByteRate, Some(quota))]).await
+    }
+
+    /// Returns whether all unfenced brokers apply changes quickly.
+    async fn are_brokers_quick(&self) -> Result<bool, AdminError> {
         // A response can also be quick because another controller has just become active. That does not happen twice in
         // a row. Each command changes the quota, so that brokers have something to apply.
         for quota in [QUOTA + 1.0, QUOTA] {
-            let changes = [(QuotaKey::ProducerByteRate, Some(quota))];
             let began = Instant::now();
-            admin.alter_quotas(&entity, &changes).await?;
+            self.set_quota(quota).await?;
             if began.elapsed() >= QUICK {
                 return Ok(false);
             }
         }
-        let mut found = admin.describe_acls(&self.filter()).await?;
-        found.sort();
-        Ok(found == acls)
+        Ok(true)
     }
 }
 
@@ -141,6 +146,7 @@ impl User<'_> {
     async fn check_all_permissions(&mut self) -> Result<(), AdminError> {
         let allow = self.permissions.acl(Permission::Allow, Operation::Write);
         let deny = self.permissions.acl(Permission::Deny, Operation::Write);
+        self.permissions.set_quota(QUOTA).await?;
         self.check_allowed(slice::from_ref(&allow)).await?;
         let mut both = [allow, deny];
         both.sort();
@@ -153,7 +159,7 @@ impl User<'_> {
         self.permissions.replace_acls(acls).await?;
         let until = Instant::now() + WRITE_MAX;
         while let (_, Err(error)) = self.write().await {
-            if !self.permissions.are_in_force(acls).await? {
+            if !self.permissions.are_brokers_quick().await? || !self.permissions.are_stored(acls).await? {
                 return Ok(());
             }
             if Instant::now() >= until {
@@ -169,17 +175,18 @@ impl User<'_> {
         Ok(())
     }
 
-    /// Tries to write to each partition, and records that these ACLs forbid it.
+    /// Tries to write to each partition, and records that these ACLs forbid it. Once the change has succeeded, that
+    /// holds under all faults.
     async fn check_forbidden(&mut self, acls: &[Acl]) -> Result<(), AdminError> {
         self.permissions.replace_acls(acls).await?;
-        if !self.permissions.are_in_force(acls).await? {
+        if !self.permissions.are_stored(acls).await? {
             return Ok(());
         }
         let mut tried = Vec::new();
         for _ in 0..self.permissions.partitions {
             tried.push(self.write().await.0);
         }
-        if self.permissions.are_in_force(acls).await? {
+        if self.permissions.are_stored(acls).await? {
             tried.into_iter().for_each(|id| self.permissions.history.record(Event::Forbidden { id }));
         }
         Ok(())

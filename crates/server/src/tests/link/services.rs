@@ -65,6 +65,10 @@ impl LocalPartitions for Local {
         Err(RequestError::invalid(format!("broker {} has no {path}", self.leader)))
     }
 
+    fn high_watermark(&self, _: TopicPartition) -> BoxFuture<'_, Result<Offset, RequestError>> {
+        Box::pin(async { Ok(Offset::new(99)) })
+    }
+
     fn delete_records(
         &self,
         tp: TopicPartition,
