@@ -7,7 +7,7 @@ use bytes::Bytes;
 use highwater_security::ClientIdentity;
 use highwater_types::{
     Generation, GroupId, InstanceId, LeaderEpoch, MemberChange, MemberEpoch, MemberId, MemberStatus, Offset,
-    TimestampMs, TopicPartition,
+    TimestampMs, TopicId, TopicPartition,
 };
 
 use super::{
@@ -193,6 +193,8 @@ pub enum Request {
     DeleteUnchangedOffsets(GroupId, BTreeMap<TopicPartition, Offset>),
     ListGroups,
     CountGroups,
+    /// Asks for the lowest offset that a queue has not finished, in each partition of these topics that a queue reads.
+    FindQueueStarts(BTreeSet<TopicId>),
     /// Asks for the progress of a group, or of all consumer groups if it is `None`.
     DescribeProgress(Option<GroupId>),
     DescribeGroup(GroupId),
@@ -225,6 +227,7 @@ pub enum Response {
     Deleted,
     Groups(Vec<ListedGroup>),
     Counted(GroupCounts),
+    QueueStarts(BTreeMap<TopicPartition, Offset>),
     Progress(Vec<GroupProgress>),
     Group(DescribedGroup),
     Share(ShareResponse),

@@ -247,6 +247,7 @@ impl GroupShard {
                 written(Response::Deleted, self.delete_unchanged_offsets(&group, &offsets))
             }
             Request::CountGroups => Ok((Response::Counted(self.count()), None)),
+            Request::FindQueueStarts(topics) => Ok((Response::QueueStarts(self.queue_starts(&topics)), None)),
             Request::DescribeProgress(group) => Ok((Response::Progress(self.progress(now, group.as_ref())?), None)),
             Request::ListGroups => Ok((Response::Groups(self.list()), None)),
             Request::DescribeGroup(group) => Ok((Response::Group(self.describe(&group)?), None)),

@@ -202,6 +202,7 @@ impl GroupShard {
             | Request::DeleteUnchangedOffsets(..)
             | Request::ListGroups
             | Request::CountGroups
+            | Request::FindQueueStarts(_)
             | Request::DescribeProgress(_)
             | Request::DescribeGroup(_)
             | Request::DeleteGroup(_)

@@ -132,6 +132,7 @@ impl GroupShard {
             | Request::FetchOffsets { .. }
             | Request::ListGroups
             | Request::CountGroups
+            | Request::FindQueueStarts(_)
             | Request::DescribeProgress(_)
             | Request::DescribeGroup(_)
             | Request::DescribeMirrorTarget(_)

@@ -1,9 +1,9 @@
 //! Opens, saves, resets and deletes the stored state of share-partitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{GroupId, LeaderEpoch, Offset, TopicId, TopicPartition};
+use highwater_types::{GroupId, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 
 use super::stored::Owner;
 use super::{Handled, OpenSharePartition, ShareResponse, StoredSharePartition};
@@ -38,6 +38,24 @@ impl GroupShard {
             }
         };
         Ok((ShareResponse::Opened { window, usage: self.window_usage(id) }, vec![record]))
+    }
+
+    /// Returns the lowest offset that a queue has not finished, for each partition of `topics` that a queue reads. A
+    /// partition that was added later and has no state yet is read from its beginning.
+    pub(in crate::group) fn queue_starts(&self, topics: &BTreeSet<TopicId>) -> BTreeMap<TopicPartition, Offset> {
+        let mut starts = BTreeMap::new();
+        for ReplayedGroup { group, shares, .. } in self.groups.values().filter(|entry| entry.group.is_share) {
+            for (topic, first) in group.first_partitions.iter().filter(|(topic, _)| topics.contains(topic)) {
+                let added = *first..self.topics.get(*topic).map_or(0, TopicInfo::partitions);
+                let added = added.map(|index| TopicPartition::new(*topic, PartitionId::new(index)));
+                starts.extend(added.filter(|tp| !shares.contains_key(tp)).map(|tp| (tp, Offset::ZERO)));
+            }
+            for (tp, stored) in shares.iter().filter(|(tp, _)| topics.contains(&tp.topic)) {
+                let start = stored.window.start();
+                starts.entry(*tp).and_modify(|lowest: &mut Offset| *lowest = start.min(*lowest)).or_insert(start);
+            }
+        }
+        starts
     }
 
     fn window_usage(&self, id: &GroupId) -> WindowUsage {

@@ -160,11 +160,12 @@ fn a_topic_that_is_created_after_the_subscription_is_read_from_its_beginning() {
 
 #[test]
 fn a_queue_without_workers_follows_the_name_of_its_topic_until_its_offsets_are_deleted() {
-    let listed =
-        |world: &mut World| match world.share(ShareRequest::Describe { is_ordered: false, log_starts: [].into() }) {
-            Ok(ShareResponse::Described { partitions, without_state, .. }) => (partitions.len(), without_state.len()),
-            other => panic!("{other:?}"),
-        };
+    let listed = |world: &mut World| match world
+        .share(ShareRequest::Describe { is_ordered: false, log_starts: [].into() })
+    {
+        Ok(ShareResponse::Described { partitions, without_state, .. }) => (partitions.len(), without_state.len()),
+        other => panic!("{other:?}"),
+    };
     let mut world = World::new();
     world.reset(0).unwrap();
     assert_eq!(listed(&mut world), (1, 0));
@@ -175,6 +176,28 @@ fn a_queue_without_workers_follows_the_name_of_its_topic_until_its_offsets_are_d
     assert_eq!(listed(&mut world), (0, 0));
     world.share_beat(joining(0)).unwrap();
     assert_eq!(world.open(tp(9, 0), 1, 1).unwrap().end, Offset::new(100));
+}
+
+#[test]
+fn the_start_of_a_partition_is_the_lowest_offset_that_one_of_its_queues_has_not_finished() {
+    let starts =
+        |world: &mut World, topic| match world.ask(Request::FindQueueStarts([TopicId::from_u128(topic)].into())) {
+            Ok(Response::QueueStarts(starts)) => starts.into_iter().map(|(tp, at)| (tp, at.get())).collect::<Vec<_>>(),
+            other => panic!("{other:?}"),
+        };
+    let mut world = World::new();
+    assert_eq!(starts(&mut world, 1), []);
+    world.reset(10).unwrap();
+    let window = world.open(tp(1, 0), 1, 1).unwrap();
+    world.save(1, 1, change(&window, 5, 0)).unwrap();
+    assert_eq!((starts(&mut world, 1), starts(&mut world, 2)), (vec![(tp(1, 0), 10)], vec![]));
+    for (start, lowest) in [(12, 10), (7, 7)] {
+        let reset = ShareRequest::ResetOffsets(vec![(tp(1, 0), Offset::new(start))]);
+        world.ask(Request::Share(highwater_types::GroupId::new("other").unwrap(), reset)).unwrap();
+        assert_eq!(starts(&mut world, 1), [(tp(1, 0), lowest)]);
+    }
+    world.set_only_topic(Some(8), false);
+    assert_eq!(starts(&mut world, 8), [(tp(8, 0), 0), (tp(8, 1), 0)], "no leader has opened the new topic");
 }
 
 #[test]
