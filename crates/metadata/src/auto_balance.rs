@@ -78,6 +78,8 @@ pub struct AutoBalancer {
     brokers: BTreeSet<BrokerId>,
     /// The brokers that had a disk which was too full, at the last call.
     too_full: BTreeSet<BrokerId>,
+    /// The replication factor that each broker asks for internal topics.
+    internal_factors: BTreeMap<BrokerId, u32>,
     /// The partitions that have moved since the cluster was last at rest.
     moved: BTreeSet<TopicPartition>,
     /// The last time at which a partition was moving.
@@ -190,6 +192,14 @@ impl AutoBalancer {
         self.begin_moves(more_max, now)
     }
 
+    /// Notes the replication factor that a broker asks for internal topics; 0 if it states none. They get further
+    /// replicas only up to the lowest factor of all brokers.
+    pub fn set_internal_replication_factor(&mut self, broker: BrokerId, factor: u32) {
+        if self.internal_factors.insert(broker, factor) != Some(factor) {
+            self.rest = None;
+        }
+    }
+
     /// Returns why nothing moves, if somebody has to know it. Findings about brokers and partitions tell all other
     /// reasons.
     pub fn obstacle(&self) -> Option<&BalanceObstacle> {
@@ -254,7 +264,9 @@ impl AutoBalancer {
         let has_moved = |state: &PartitionState| state.moved_at.is_some_and(|at| is_within(TRAFFIC_STAY_MS, at, now));
         let moved_lately = image.partitions().filter(|(_, state)| has_moved(state)).map(|(partition, _)| partition);
         let stay: BTreeSet<TopicPartition> = moved_lately.chain(self.moved.iter().copied()).collect();
+        let internal_factor = |broker| self.internal_factors.get(broker).copied().unwrap_or(0);
         let limits = PlanLimits {
+            internal_replication_factor: self.brokers.iter().map(internal_factor).min(),
             steps_max: PLAN_STEPS_MAX,
             only_worthwhile: true,
             stay: &self.moved,
@@ -275,7 +287,10 @@ impl AutoBalancer {
         let next: Vec<BalanceMove> = self.waiting.extract_if(.., begins).collect();
         for BalanceMove { planned, .. } in next.iter().filter(|it| it.planned.copies_records()) {
             self.moving_at = Some(now);
-            self.moved.insert(planned.partition);
+            // A partition that only gets further replicas has not been placed for the sake of even numbers.
+            if planned.to.len() == planned.from.len() {
+                self.moved.insert(planned.partition);
+            }
         }
         next
     }

@@ -10,6 +10,8 @@
 //! 4. All brokers are the preferred leaders of the same number of partitions (module `leaders`).
 //! 5. No broker has much more traffic with clients than the others (module `traffic`).
 //!
+//! Before these, the cluster's own balancer adds the replicas for which it had too few brokers (module `growth`).
+//!
 //! No change breaks a duty that comes before its own. No replica goes to a broker that has a disk which is too full.
 //!
 //! The preferred leader is the first of a partition's replicas. So another order of the replicas is enough to change
@@ -20,6 +22,7 @@
 //! plan go on, planning again gives no further moves.
 
 mod disk_use;
+mod growth;
 mod leaders;
 mod traffic;
 
@@ -33,6 +36,7 @@ use crate::command::PlanBasis;
 use crate::disks::{ClusterDisks, DISK_USE_GOAL, DISK_USE_MAX};
 use crate::image::{BrokerState, ClusterImage};
 use disk_use::DiskUse;
+pub use growth::ReplicationOrigin;
 pub(crate) use traffic::TrafficLimits;
 
 /// To even out numbers of replicas, a broker gets replicas only if it has room for this much more, in percent of its
@@ -110,7 +114,13 @@ fn stuck_new_replicas(image: &ClusterImage, id: TopicPartition, leaving: &BTreeS
 /// No partition gets into fewer racks than before. With room on all disks, a new plan is empty once all moves have
 /// ended. Without racks, the numbers of replicas differ by one at most then.
 pub fn plan_balance(image: &ClusterImage, disks: &ClusterDisks) -> Vec<PlannedMove> {
-    let limits = PlanLimits { steps_max: usize::MAX, only_worthwhile: false, stay: &BTreeSet::new(), traffic: None };
+    let limits = PlanLimits {
+        steps_max: usize::MAX,
+        only_worthwhile: false,
+        stay: &BTreeSet::new(),
+        traffic: None,
+        internal_replication_factor: None,
+    };
     plan_balance_within(image, disks, &limits)
 }
 
@@ -125,6 +135,8 @@ pub(crate) struct PlanLimits<'a> {
     pub stay: &'a BTreeSet<TopicPartition>,
     /// `None`: the traffic does not matter.
     pub traffic: Option<TrafficLimits<'a>>,
+    /// The number of replicas that the brokers ask for internal topics. `None`: no replication factor changes.
+    pub internal_replication_factor: Option<u32>,
 }
 
 /// Returns whether two numbers, of replicas or of leaders, differ enough for a change: by at least two, and by more
@@ -144,7 +156,12 @@ pub(crate) fn plan_balance_within(
     let takers: Vec<BrokerId> = takers(image, disks).collect();
     let mut evens_load = !limits.only_worthwhile;
     let mut has_changed = false;
-    let mut steps = 0;
+    let mut steps =
+        limits.internal_replication_factor.map_or(0, |factor| planner.add_replicas(&takers, factor, limits.steps_max));
+    if steps > 0 {
+        // The next plan evens the cluster out. Until then, each partition keeps the replicas that it has.
+        return planner.into_moves();
+    }
     // The loop ends also without a limit. Steps for racks make the number of racks larger that the partitions are in,
     // and no other step makes it smaller. Steps for disks take bytes from disks that are too full, and no other step
     // adds to those. Steps for the load make the sum of the squares of the numbers smaller.
@@ -332,10 +349,31 @@ impl<'a> Planner<'a> {
         leaving: &BTreeSet<BrokerId>,
         takers: &[BrokerId],
     ) -> Option<Vec<BrokerId>> {
-        let Placed { topic, size, replicas: before, .. } = &self.partitions[index];
-        let of_topic = &self.topics[*topic].replicas;
+        let before = &self.partitions[index].replicas;
         let mut replicas: Vec<BrokerId> = before.iter().copied().filter(|broker| !leaving.contains(broker)).collect();
-        while replicas.len() < before.len() {
+        self.fill_up(index, &mut replicas, before.len(), leaving, takers);
+        if replicas.len() < before.len() {
+            return None;
+        }
+        if before.first().is_some_and(|leader| leaving.contains(leader)) {
+            let leader = (0..replicas.len()).min_by_key(|position| self.leaders.get(replicas[*position]))?;
+            replicas[..=leader].rotate_right(1);
+        }
+        Some(replicas)
+    }
+
+    /// Adds brokers to the `replicas` of a partition until there are `count`, or no other broker can take one.
+    fn fill_up(
+        &self,
+        index: usize,
+        replicas: &mut Vec<BrokerId>,
+        count: usize,
+        leaving: &BTreeSet<BrokerId>,
+        takers: &[BrokerId],
+    ) {
+        let Placed { topic, size, .. } = &self.partitions[index];
+        let of_topic = &self.topics[*topic].replicas;
+        while replicas.len() < count {
             let can_take = |broker: &BrokerId| {
                 !replicas.contains(broker)
                     && !leaving.contains(broker)
@@ -345,14 +383,10 @@ impl<'a> Planner<'a> {
             let taker = takers.iter().copied().filter(can_take).min_by_key(|broker| {
                 let in_rack = replicas.iter().filter(|other| self.rack(**other) == self.rack(*broker)).count();
                 (in_rack, self.replicas.get(*broker), of_topic.get(*broker), *broker)
-            })?;
+            });
+            let Some(taker) = taker else { return };
             replicas.push(taker);
         }
-        if before.first().is_some_and(|leader| leaving.contains(leader)) {
-            let leader = (0..replicas.len()).min_by_key(|position| self.leaders.get(replicas[*position]))?;
-            replicas[..=leader].rotate_right(1);
-        }
-        Some(replicas)
     }
 
     /// Chooses a replica that shares its rack with another one, and a broker in a rack that has none. Returns `None` if

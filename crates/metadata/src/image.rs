@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
 use crate::backup::Backups;
+use crate::balance::ReplicationOrigin;
 use crate::cluster_configs::ClusterConfigs;
 use crate::comparison::Comparison;
 use crate::copies_found::DataDirPaths;
@@ -160,6 +161,8 @@ pub struct TopicState {
     /// The topic's `cleanup.policy` has changed from one that compacts to `delete`.
     #[serde(default, skip_serializing_if = "crate::replica_condition::is_default")]
     pub was_compacted: bool,
+    #[serde(default, skip_serializing_if = "crate::replica_condition::is_default")]
+    pub replication_origin: ReplicationOrigin,
     /// `None`: the topic has never been mirrored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<Arc<TopicMirror>>,
@@ -185,7 +188,17 @@ impl TopicState {
     ) -> Self {
         let partitions = partitions.into_iter().map(CopyOnWrite::from).collect();
         let defaulted = BTreeSet::new();
-        Self { id, name, partitions, configs, defaulted, was_compacted: false, mirror: None, creators: Vec::new() }
+        Self {
+            id,
+            name,
+            partitions,
+            configs,
+            defaulted,
+            was_compacted: false,
+            replication_origin: ReplicationOrigin::default(),
+            mirror: None,
+            creators: Vec::new(),
+        }
     }
 
     pub(crate) fn add_partitions(&mut self, partitions: &[PartitionState], creator: Option<&Principal>) {

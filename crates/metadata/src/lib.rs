@@ -63,7 +63,7 @@ mod traffic;
 pub use access::{ACLS_MAX, Access};
 pub use auto_balance::{AutoBalancer, BalanceLimits, BalanceMove, BalanceObstacle};
 pub use backup::{Ancestor, BackupChange, Backups, CatalogRegistration, RestoredHistory, TopicOrigin, TopicRestore};
-pub use balance::{PlannedMove, ReassignmentPlan, plan_balance, plan_removal};
+pub use balance::{PlannedMove, ReassignmentPlan, ReplicationOrigin, plan_balance, plan_removal};
 pub use broker_reports::BrokerReports;
 pub use catalog::{Catalog, CatalogGroup, CatalogTopic, CoordinatorGroups};
 pub use changes::Changes;

@@ -68,7 +68,8 @@ pub struct Mirror {
     pub exclude_pattern: String,
     /// The same as `topics`, for the ids of groups and queues.
     pub groups: String,
-    /// The number of replicas of new topics. In a command, 0 stands for the cluster's default.
+    /// The number of replicas of new topics. In a command, 0 stands for the cluster's default. It stays 0 if that
+    /// default is capped at the number of brokers.
     pub replication_factor: u32,
     /// The maximum rate at which each broker fetches from the source.
     pub bytes_per_second_max: Option<u64>,

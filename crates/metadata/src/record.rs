@@ -315,9 +315,12 @@ impl ClusterImage {
                 self.topic_mut(*topic)?.add_partitions(partitions, creator.as_ref());
             }
             Record::PartitionChanged { partition, state } => {
+                let level = self.feature_level;
                 let topic = self.topic_mut(partition.topic)?;
                 let slot = topic.partitions.get_mut(partition.partition.get() as usize);
-                *slot.ok_or(ReplayError::UnknownPartition { version, partition: *partition })? = state.clone().into();
+                let slot = slot.ok_or(ReplayError::UnknownPartition { version, partition: *partition })?;
+                topic.replication_origin = topic.replication_origin.after_change(slot, state, level);
+                *slot = state.clone().into();
             }
             Record::ProducerIdsAllocated { next } => {
                 self.next_producer_id = ProducerIdCounter(self.next_producer_id.0.max(*next));

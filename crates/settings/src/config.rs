@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use highwater_types::HostPort;
+use highwater_types::{DEFAULT_REPLICATION_FACTOR, HostPort};
 
 use crate::{
     BrokerSettings, ClientAuthMode, Config, ConsoleAddress, ControllerSettings, SETTINGS, SecurityProtocol,
     SecuritySettings,
 };
-
-/// The number of replicas of a topic, in a cluster of several processes, if no setting says otherwise.
-pub const DEFAULT_REPLICATION_FACTOR: u32 = 3;
 
 /// Returns the number of replicas for a result of [`Config::replication_factor`], in a cluster of so many `brokers`. A
 /// node can't tell from its settings whether other brokers will join it.

@@ -14,7 +14,8 @@ mod unit;
 mod values;
 
 pub use addresses::{ConsoleAddress, Listeners, Voters};
-pub use config::{CONSOLE_PORT, DEFAULT_REPLICATION_FACTOR, replication_factor_with};
+pub use config::{CONSOLE_PORT, replication_factor_with};
+pub use highwater_types::DEFAULT_REPLICATION_FACTOR;
 pub use per_listener::PerListener;
 pub use setting::Setting;
 pub use table::{

@@ -61,3 +61,6 @@ pub use offset::{Offset, OffsetAt, TimestampMs};
 pub use request_error::{CurrentLeader, RequestError, innermost_cause};
 pub use tier_status::{TierProblem, TierProblemKind, TierStatus};
 pub use trace_parent::TraceParent;
+
+/// The number of replicas of a topic, if the cluster has enough brokers and no setting says otherwise.
+pub const DEFAULT_REPLICATION_FACTOR: u32 = 3;

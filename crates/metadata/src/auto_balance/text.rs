@@ -57,6 +57,9 @@ impl<'a> Reasons<'a> {
     /// Says why a partition changes, with the numbers of the brokers that it leaves and of those to which it goes.
     pub(super) fn explain(&self, planned: &PlannedMove) -> String {
         let PlannedMove { from, to, .. } = planned;
+        if to.len() > from.len() {
+            return format!("the cluster has brokers for {} replicas, and the partition had {}", to.len(), from.len());
+        }
         let changed: Vec<(BrokerId, BrokerId)> = if planned.copies_records() {
             let old = from.iter().copied().filter(|broker| !to.contains(broker));
             old.zip(to.iter().copied().filter(|broker| !from.contains(broker))).collect()

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::{
-    BrokerId, ConfigError, Durability, SCHEMAS_TOPIC, TOPIC_CONFIG_KEYS, TimestampMs, TopicConfig, TopicId, TopicName,
-    TopicPartition, changed_list, is_internal_topic, topic_config_is_list, topic_config_is_noted,
+    BrokerId, ConfigError, DEFAULT_REPLICATION_FACTOR, Durability, FeatureLevel, SCHEMAS_TOPIC, TOPIC_CONFIG_KEYS,
+    TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition, changed_list, is_internal_topic,
+    topic_config_is_list, topic_config_is_noted,
 };
 
 use super::{Brokers, Decision, mirrors, tiers};
+use crate::balance::ReplicationOrigin;
 use crate::command::{CommandResponse, ListChange};
 use crate::disks::ClusterDisks;
 use crate::error::CommandError;
@@ -24,6 +26,7 @@ pub const REPLICATION_FACTOR_MAX: u32 = 32;
 /// The size of a new topic: either the two numbers, or the replicas of each partition in `assignments`.
 pub(super) struct TopicSize<'a> {
     pub partitions: u32,
+    /// Without `assignments`, 0 stands for the default, capped at the number of brokers.
     pub replication_factor: u32,
     pub assignments: &'a [Vec<BrokerId>],
 }
@@ -141,11 +144,19 @@ pub(super) fn new_topic(
         return Err(CommandError::TopicExists { name: name.as_str().to_owned() });
     }
     check_configs(configs)?;
+    let mut origin = ReplicationOrigin::Stated;
     let replicas = if size.assignments.is_empty() {
         check_partition_count(size.partitions)?;
-        check_replication_factor(image, size.replication_factor)?;
+        let mut factor = size.replication_factor;
+        if factor == 0 && image.feature_level >= FeatureLevel::V0_8 {
+            factor = image.member_brokers().count().clamp(1, DEFAULT_REPLICATION_FACTOR as usize) as u32;
+            if factor < DEFAULT_REPLICATION_FACTOR {
+                origin = ReplicationOrigin::Capped;
+            }
+        }
+        check_replication_factor(image, factor)?;
         let brokers = placement_brokers(image, disks, None);
-        place(&brokers, size.partitions as usize, size.replication_factor as usize, seed)
+        place(&brokers, size.partitions as usize, factor as usize, seed)
     } else {
         check_assignments(image, size)?;
         size.assignments.to_vec()
@@ -153,6 +164,7 @@ pub(super) fn new_topic(
     check_file_descriptors(image, &replicas)?;
     let partitions = new_partitions(image, disks, &name, replicas);
     let mut topic = TopicState::new(new_topic_id(image, seed), name, partitions, BTreeMap::new());
+    topic.replication_origin = origin;
     topic.set_configs(configs.clone(), &image.cluster_configs.topic_defaults());
     check_configs(&topic.configs).map(|()| topic)
 }

@@ -114,7 +114,7 @@ fn invalid_requests_for_topics_are_rejected_with_their_own_errors_and_change_not
     assert_eq!(code(c.place("n", 0, 1)), ErrorCode::InvalidPartitionCount);
     assert_eq!(code(c.place("n", PARTITIONS_PER_TOPIC_MAX + 1, 1)), ErrorCode::InvalidPartitionCount);
     assert_eq!(code(c.place("n", 1, 3)), ErrorCode::InvalidReplicationFactor);
-    assert_eq!(code(c.place("n", 1, 0)), ErrorCode::InvalidReplicationFactor);
+    assert_eq!(code(c.place("n", 1, REPLICATION_FACTOR_MAX + 1)), ErrorCode::InvalidReplicationFactor);
     assert_eq!(code(c.create("n", vec![ids(&[1, 1])], &[])), ErrorCode::InvalidReplicaAssignment);
     assert_eq!(code(c.create("n", vec![ids(&[1, 9])], &[])), ErrorCode::InvalidReplicaAssignment);
     assert_eq!(code(c.create("n", vec![ids(&[1]), ids(&[1, 2])], &[])), ErrorCode::InvalidReplicaAssignment);
@@ -249,7 +249,7 @@ fn the_cluster_is_created_once() {
     assert_eq!(cluster.image.cluster_id, "c");
     let empty = ClusterImage::default();
     let decision = decide(&empty, &create(None), 3).unwrap();
-    assert!(matches!(&decision.records[..], [Record::ClusterCreated { cluster_id }, _] if cluster_id.len() == 32));
+    assert!(matches!(&decision.records[..], [.., Record::ClusterCreated { cluster_id }, _] if cluster_id.len() == 32));
 }
 
 #[test]
