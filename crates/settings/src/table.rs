@@ -324,8 +324,8 @@ settings! {
 
     /// Encryption, authentication and access control.
     [security] SecuritySettings {
-        /// Allows this node to listen on non-loopback addresses without TLS. Anyone who can reach its ports can then
-        /// read and change everything.
+        /// Allows this node to listen on non-loopback addresses without TLS or without super_users, and to have
+        /// super_users without TLS between nodes. Anyone who can reach its ports can then read and change everything.
         insecure: bool = false;
 
         /// The certificate of this node, in PEM, followed by those of any intermediate CAs. `highwater certificates`
@@ -372,7 +372,7 @@ settings! {
 
         /// Users with all permissions, as in User:admin. If any is set, all other users need ACLs (`highwater acl`).
         /// List the same users on all brokers, separated by semicolons or commas. Empty: every client has all
-        /// permissions, unless the cluster has ACLs.
+        /// permissions, unless the cluster has ACLs. A broker that other machines can reach needs one.
         super_users: Vec<Principal> = Vec::new();
 
         /// true: everyone can access a topic, group or transactional id that has no ACL. Kafka calls this
