@@ -62,6 +62,8 @@ struct JsonRecord {
     #[serde(default)]
     headers: Vec<JsonHeader>,
     partition: Option<u32>,
+    /// The number of partitions of the topic from which the record was exported.
+    partition_count: Option<usize>,
     timestamp_ms: Option<i64>,
     #[serde(rename = "topic")]
     _topic: Option<String>,
@@ -120,8 +122,23 @@ fn decode_hex(text: &str) -> Option<Vec<u8>> {
     is_whole.then(|| digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
 
-/// Parses a JSON object into a record.
-pub fn json_record(text: &[u8]) -> Result<RecordContent, String> {
+impl JsonRecord {
+    /// Returns the partition for a topic that has `count` of them, or an unknown number. `None`: the key decides.
+    ///
+    /// Example: a key is in partition 2 of 6. In a copy with 12 partitions, producers may send it to partition 8, so
+    /// the old number would split the key. In a copy with 6 partitions the old number is right for any partitioner.
+    fn partition_among(&self, count: Option<usize>) -> Option<u32> {
+        let partition = self.partition?;
+        if self.partition_count.is_none() || self.partition_count == count {
+            return Some(partition);
+        }
+        // Records without a key stay together with those of their partition, and so keep their order.
+        partition.checked_rem(u32::try_from(count?).ok()?).filter(|_| self.key.is_none())
+    }
+}
+
+/// Parses a JSON object into a record for a topic with `partition_count` partitions. `None`: the number is not known.
+pub fn json_record(text: &[u8], partition_count: Option<usize>) -> Result<RecordContent, String> {
     let read: JsonRecord = serde_json::from_slice(text).map_err(|error| {
         // The error says that it is at line 1, because each line is parsed by itself. This is removed, and the caller
         // adds the number of the line in the input.
@@ -130,13 +147,14 @@ pub fn json_record(text: &[u8]) -> Result<RecordContent, String> {
         let what = what.split(" at line ").next().unwrap_or_default().to_owned();
         if column > 0 { format!("{what} (column {column})") } else { what }
     })?;
+    let partition = read.partition_among(partition_count);
     let bytes = |json: Option<JsonBytes>| json.map(JsonBytes::into_bytes).transpose();
     let headers = read.headers.into_iter().map(|header| Ok((header.name, bytes(header.value)?)));
     Ok(RecordContent {
         key: bytes(read.key)?,
         value: bytes(read.value)?,
         headers: headers.collect::<Result<_, String>>()?,
-        partition: read.partition,
+        partition,
         // `consume` prints -1 for a record without a timestamp.
         timestamp: read.timestamp_ms.filter(|timestamp| *timestamp >= 0).map(TimestampMs::new),
     })
@@ -176,7 +194,7 @@ mod tests {
     use highwater_schema::Decoding;
 
     fn read(text: &str) -> Result<String, String> {
-        json_record(text.as_bytes()).map(|content| format!("{:?}", content.into_record(&TopicRef::from("t"))))
+        json_record(text.as_bytes(), Some(6)).map(|content| format!("{:?}", content.into_record(&TopicRef::from("t"))))
     }
 
     #[test]
@@ -203,13 +221,24 @@ mod tests {
                 matched: vec!["a: 1".to_owned()],
             };
             let mut printed = Vec::new();
-            "json".parse::<RecordFormat>().unwrap().write(&mut printed, &decoded).unwrap();
+            "json".parse::<RecordFormat>().unwrap().export(&mut printed, &decoded, Some(6)).unwrap();
             let mut expected = ProducerRecord::new("t").partition(2).timestamp(TimestampMs::new(5));
             expected = key.into_iter().fold(expected, ProducerRecord::key);
             expected = value.into_iter().fold(expected, ProducerRecord::value);
             expected = expected.header("a", "1").null_header("a").header("b", &b"\xff"[..]);
             assert_eq!(read(str::from_utf8(&printed).unwrap()), Ok(format!("{expected:?}")));
         }
+    }
+
+    #[test]
+    fn an_exported_record_keeps_its_partition_only_among_as_many() {
+        let partitions = |fields: &str| {
+            let line = format!(r#"{{"value":"v","partition":5{fields}}}"#);
+            [6, 12, 3].map(|count| json_record(line.as_bytes(), Some(count)).unwrap().partition)
+        };
+        assert_eq!(partitions(r#","key":"k","partition_count":6"#), [Some(5), None, None]);
+        assert_eq!(partitions(r#","partition_count":6"#), [Some(5), Some(5), Some(2)]);
+        assert_eq!(partitions(r#","key":"k""#), [Some(5); 3], "this partition was chosen for the copy");
     }
 
     #[test]

@@ -87,8 +87,19 @@ fn parse_template(text: &str) -> Result<Vec<TemplatePiece>, String> {
 
 impl RecordFormat {
     pub fn write(&self, out: &mut dyn Write, record: &DecodedRecord<'_>) -> io::Result<()> {
+        self.export(out, record, None)
+    }
+
+    /// Like [`Self::write`]. JSON also gets the number of partitions of the record's topic, by which a copy decides
+    /// whether the record can keep its partition.
+    pub fn export(
+        &self,
+        out: &mut dyn Write,
+        record: &DecodedRecord<'_>,
+        partition_count: Option<usize>,
+    ) -> io::Result<()> {
         match self {
-            Self::Json => write_record_json(out, record)?,
+            Self::Json => write_record_json(out, record, partition_count)?,
             Self::Template(pieces) => pieces.iter().try_for_each(|piece| piece.write(out, record))?,
         }
         out.write_all(b"\n")

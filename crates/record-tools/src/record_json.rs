@@ -12,8 +12,12 @@ use crate::DecodedRecord;
 /// reads.
 ///
 /// `key` and `value` always have the record's bytes, so that a copy is exact. What was decoded is in `decoded_key` and
-/// `decoded_value`.
-pub fn write_record_json(out: &mut dyn Write, decoded: &DecodedRecord<'_>) -> io::Result<()> {
+/// `decoded_value`. `partition_count` is that of the record's topic, if it is known.
+pub fn write_record_json(
+    out: &mut dyn Write,
+    decoded: &DecodedRecord<'_>,
+    partition_count: Option<usize>,
+) -> io::Result<()> {
     let record = decoded.record;
     let header = |header: &Header| json!({ "name": header.name_str(), "value": json_bytes(header.value.as_ref()) });
     let mut object = json!({
@@ -25,6 +29,9 @@ pub fn write_record_json(out: &mut dyn Write, decoded: &DecodedRecord<'_>) -> io
         "value": json_bytes(record.value.as_ref()),
         "headers": record.headers.iter().map(header).collect::<Vec<_>>(),
     });
+    if let Some(count) = partition_count {
+        object["partition_count"] = count.into();
+    }
     if let Some(why) = decoded.failure() {
         object["decoding_error"] = why.into();
     }

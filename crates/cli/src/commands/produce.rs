@@ -35,7 +35,8 @@ pub enum InputFormat {
     Value,
     /// Tab-separated key and value.
     KeyValue,
-    /// A JSON object, as `consume --format json` prints it: value, key, headers, partition and timestamp_ms.
+    /// A JSON object, as `consume --format json` prints it: value, key, headers, partition and timestamp_ms. If
+    /// its partition_count is not that of the topic, the key chooses the partition.
     Json,
 }
 
@@ -163,7 +164,7 @@ impl Produce {
         if let Some(at) = self.deliver_at.filter(|at| *at < now().get()) {
             print_message(format!("warning: {} is in the past, so queues deliver immediately", utc::format(at)));
         }
-        let producer = tokio::select! {
+        let (producer, partition_count) = tokio::select! {
             biased;
             () = end.wait() => return Err(ended_by_signal()),
             producer = self.create_producer() => producer?,
@@ -173,7 +174,7 @@ impl Produce {
         let stopped = tokio::select! {
             biased;
             () = end.wait() => Err(ended_by_signal()),
-            sent = self.send_all(&producer, &mut lines, &deliveries) => sent,
+            sent = self.send_all(&producer, partition_count, &mut lines, &deliveries) => sent,
         };
         // Waits for the records in flight. A second signal ends the command immediately.
         drop(deliveries);
@@ -204,7 +205,8 @@ impl Produce {
         (value("cleanup.policy")?.contains("delete") && (0..delay_ms).contains(&retention_ms)).then_some(retention_ms)
     }
 
-    async fn create_producer(&self) -> Outcome<Producer> {
+    /// Also returns the number of partitions of the topic, if the input's format needs it and the topic exists.
+    async fn create_producer(&self) -> Outcome<(Producer, Option<usize>)> {
         let client = self.connect.connect().await?;
         if let Some(ms) = Box::pin(self.retention_below_delay(&client)).await {
             print_message(format!("warning: the topic's retention.ms={ms} can delete the records before they are due"));
@@ -214,7 +216,14 @@ impl Produce {
         config.batch_bytes = self.batch_bytes.unwrap_or(config.batch_bytes);
         config.delivery_timeout = self.connect.timeout;
         config.request_timeout = config.request_timeout.min(self.connect.timeout);
-        client.producer(config).map_err(Failure::usage)
+        let mut topic = None;
+        if self.format == InputFormat::Json {
+            if client.metadata().topic(self.topic.name()).is_none() {
+                client.auto_create_topic(self.topic.name()).await;
+            }
+            topic = client.topic(self.topic.name()).await;
+        }
+        Ok((client.producer(config).map_err(Failure::usage)?, topic.map(|topic| topic.partitions.len())))
     }
 
     /// Begins to read the input. With --value, that value is the only line.
@@ -245,7 +254,13 @@ impl Produce {
     /// because [`await_deliveries`] reports that.
     ///
     /// This future can be dropped at any point: every record that the producer has accepted is also in `deliveries`.
-    async fn send_all(&self, producer: &Producer, lines: &mut Lines, deliveries: &Deliveries) -> Outcome {
+    async fn send_all(
+        &self,
+        producer: &Producer,
+        partition_count: Option<usize>,
+        lines: &mut Lines,
+        deliveries: &Deliveries,
+    ) -> Outcome {
         let topic = TopicRef::from(self.topic.name());
         let encoders = Box::pin(self.encoding.fetch()).await?;
         loop {
@@ -260,8 +275,9 @@ impl Produce {
                 if number == self.from_line {
                     self.check_key_flags(&text);
                 }
-                let record =
-                    self.build_record(&topic, &text, &encoders).map_err(|why| at_line(number, Failure::failed(why)))?;
+                let record = self
+                    .build_record(&topic, partition_count, &text, &encoders)
+                    .map_err(|why| at_line(number, Failure::failed(why)))?;
                 // The place in the channel is reserved before the producer accepts the record. So nothing can interrupt
                 // between the two.
                 let Ok(entry) = deliveries.reserve().await else { return Ok(()) };
@@ -287,13 +303,19 @@ impl Produce {
         }
     }
 
-    fn build_record(&self, topic: &TopicRef, text: &Bytes, encoders: &Encoders) -> Result<ProducerRecord, String> {
+    fn build_record(
+        &self,
+        topic: &TopicRef,
+        partition_count: Option<usize>,
+        text: &Bytes,
+        encoders: &Encoders,
+    ) -> Result<ProducerRecord, String> {
         let separator = match self.format {
             InputFormat::KeyValue => Some("\t"),
             _ => self.key_separator.as_deref(),
         };
         let mut content = match (self.format, separator) {
-            (InputFormat::Json, _) => json_record(text)?,
+            (InputFormat::Json, _) => json_record(text, partition_count)?,
             (_, None) => RecordContent { value: Some(text.clone()), ..RecordContent::default() },
             (_, Some(separator)) => {
                 let (key, value) = split_key_value(text, separator)?;
