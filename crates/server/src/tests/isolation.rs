@@ -15,7 +15,7 @@ use crate::readiness::Readiness;
 use crate::tests::link::fake::Fake;
 
 /// Opens a Kafka connection. Returns `None` if its first request gets no response.
-async fn connect_kafka(node: &Node) -> Option<TcpStream> {
+pub(super) async fn connect_kafka(node: &Node) -> Option<TcpStream> {
     const API_VERSIONS: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0, 0];
     let mut connection = TcpStream::connect(("127.0.0.1", node.handle.port())).await.unwrap();
     connection.write_all(&API_VERSIONS).await.unwrap();

@@ -16,6 +16,7 @@ mod harness;
 mod held_heartbeats;
 mod insight;
 mod isolation;
+mod left_behind;
 mod link;
 mod log_moves;
 mod metrics;
