@@ -72,7 +72,7 @@ pub use journal::{JOURNAL_FILE, Journal, JournalCounters};
 pub use log::{
     Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, DiscardJob, FileRead, Log, LogCopy,
     LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, RepairJob, Repaired, Replacement, RestoredFiles,
-    SalvageJob, Salvaged, SyncJob, TimestampFound, TimestampSearch, find_in_batch,
+    SalvageJob, Salvaged, SegmentArrival, SyncJob, TimestampFound, TimestampSearch, find_in_batch,
 };
 pub use log_directory::LogOrigin;
 pub use producers::{

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use highwater_record::Batch;
@@ -28,6 +28,10 @@ const POSITIONS_MAX: usize = 8;
 /// The number of bytes to reserve first, once a segment has as many. Most partitions hold next to nothing.
 const ALLOCATE_FIRST: u64 = 64 << 10;
 const ALLOCATE_STEP_MAX: u64 = 16 << 20;
+/// The modification time of a segment's file is at most so much earlier than the arrival of its records.
+pub(crate) const FILE_TIME_ERROR_MS: i64 = 1000;
+/// The value of [`Segment::arrived_at`] while only the file has the time.
+const NOT_LOADED: i64 = i64::MIN;
 
 /// The number of segments in this process that are marked as unreadable.
 static UNREADABLE_SEGMENTS: AtomicUsize = AtomicUsize::new(0);
@@ -48,6 +52,8 @@ pub(crate) struct Segment {
     is_replaced: AtomicBool,
     /// A read of the file has failed: see [`crate::Log::unreadable`].
     is_unreadable: AtomicBool,
+    /// When the last record arrived in the cluster, in milliseconds since 1970, or [`NOT_LOADED`].
+    arrived_at: AtomicI64,
 }
 
 impl Segment {
@@ -59,6 +65,7 @@ impl Segment {
             positions: Mutex::default(),
             is_replaced: AtomicBool::new(false),
             is_unreadable: AtomicBool::new(false),
+            arrived_at: AtomicI64::new(NOT_LOADED),
         })
     }
 
@@ -96,6 +103,42 @@ impl Segment {
     /// Returns the segment's file if it is open.
     pub(crate) fn open_file(&self) -> Option<Arc<dyn DiskFile>> {
         self.open.lock().upgrade()
+    }
+
+    /// Returns when the last record arrived in the cluster. `None` if the disk has no times.
+    pub(crate) fn arrival(&self, disk: &dyn Disk) -> io::Result<Option<TimestampMs>> {
+        match self.loaded_arrival() {
+            None => self.load_arrival(&*self.file(disk)?),
+            loaded => Ok(loaded),
+        }
+    }
+
+    /// Does the same with the segment's open file. Call it before a write that adds no new records.
+    pub(crate) fn load_arrival(&self, file: &dyn DiskFile) -> io::Result<Option<TimestampMs>> {
+        if self.loaded_arrival().is_none()
+            && let Some(modified) = file.modified()?
+        {
+            self.set_arrival(TimestampMs::new(modified.get().saturating_add(FILE_TIME_ERROR_MS)));
+        }
+        Ok(self.loaded_arrival())
+    }
+
+    pub(crate) fn loaded_arrival(&self) -> Option<TimestampMs> {
+        Some(self.arrived_at.load(Ordering::Relaxed)).filter(|ms| *ms != NOT_LOADED).map(TimestampMs::new)
+    }
+
+    pub(crate) fn set_arrival(&self, time: TimestampMs) {
+        self.arrived_at.store(time.get(), Ordering::Relaxed);
+    }
+
+    /// Lets the time of the last write count, because records were added.
+    pub(crate) fn unload_arrival(&self) {
+        self.arrived_at.store(NOT_LOADED, Ordering::Relaxed);
+    }
+
+    /// Makes the arrival the modification time of `file`, which has the segment's records.
+    pub(crate) fn store_arrival(&self, file: &dyn DiskFile) -> io::Result<()> {
+        self.loaded_arrival().map_or(Ok(()), |time| file.set_modified(time))
     }
 
     /// Must be called before another file takes the name of this one. Whoever has the old file open can go on with it,
@@ -242,6 +285,8 @@ impl ActiveSegment {
 
     /// Continues with another file that has the same content. The index files will be rewritten.
     pub(crate) fn switch_file(&mut self, file: Arc<dyn DiskFile>) {
+        // After a failure, the time of the copy counts once the broker has restarted.
+        let _ = self.segment.load_arrival(&*self.file).and_then(|_| self.segment.store_arrival(&*file));
         let mut index = std::mem::take(&mut self.index);
         index.set_saved(false);
         let resumed = Self::resume(self.segment.clone(), file, self.end, self.len, index);
@@ -281,7 +326,9 @@ impl ActiveSegment {
 
     /// Truncates the segment to `position`, where a batch ends. `end` is the offset after that batch.
     pub(crate) fn truncate(&mut self, disk: &dyn Disk, end: Offset, position: u64) -> io::Result<()> {
+        self.segment.load_arrival(&*self.file)?;
         self.truncate_file(position)?;
+        self.segment.store_arrival(&*self.file)?;
         self.index.truncate(self.base(), end, position);
         self.end = end;
         self.len = position;

@@ -489,7 +489,7 @@ impl World {
 
     fn compact(&mut self) {
         let high_watermark = self.log.durable_offset();
-        let limits = CompactionLimits { high_watermark, now: NOW, all_in_sync: true, keys_max: 1 << 10 };
+        let limits = CompactionLimits { high_watermark, now: NOW, latest: NOW, all_in_sync: true, keys_max: 1 << 10 };
         if let Some(job) = self.log.begin_compaction(limits) {
             let log = &mut self.log;
             let result = block_on(job.run(|rewritten| log.swap_compacted(rewritten), |_| async { Some(Offset::ZERO) }));

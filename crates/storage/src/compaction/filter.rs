@@ -8,6 +8,7 @@ use highwater_record::{Batch, BatchError, BatchHeader, FILLER_OFFSETS_MAX, Recor
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
 
+use super::CompactionLimits;
 use super::key_map::KeyMap;
 use crate::producers::{AbortedTransaction, marker_of};
 
@@ -17,6 +18,10 @@ const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 /// The rules that hold for a whole pass.
 pub(super) struct PassRules {
     pub(super) now: TimestampMs,
+    /// See [`CompactionLimits::latest`].
+    latest: TimestampMs,
+    /// The offset of the log's last record, if it has to stay.
+    last_record: Option<Offset>,
     pub(super) delete_retention_ms: u64,
     /// Tombstones and transaction markers may be removed once their delete horizon has passed.
     pub(super) may_delete: bool,
@@ -29,9 +34,8 @@ pub(super) struct PassRules {
 
 impl PassRules {
     pub(super) fn new(
-        now: TimestampMs,
+        limits: &CompactionLimits,
         delete_retention_ms: u64,
-        may_delete: bool,
         batches_to_keep: Vec<Offset>,
         all_aborted: &[AbortedTransaction],
     ) -> Self {
@@ -39,7 +43,15 @@ impl PassRules {
         for one in all_aborted {
             aborted.entry(one.producer_id).or_default().push((one.first_offset, one.last_offset));
         }
-        Self { now, delete_retention_ms, may_delete, batches_to_keep, aborted }
+        let CompactionLimits { now, latest, all_in_sync: may_delete, .. } = *limits;
+        Self { now, latest, last_record: None, delete_retention_ms, may_delete, batches_to_keep, aborted }
+    }
+
+    /// Takes the batch's last record for that of the log, unless readers do not get it. Batches must come in order.
+    pub(super) fn note_last_record(&mut self, header: &BatchHeader) {
+        if !header.attributes.is_control() && header.record_count > 0 && !self.is_aborted(header) {
+            self.last_record = Some(header.last_offset());
+        }
     }
 
     /// The transactions of one producer never overlap. So only the first one that ends after the batch can contain it.
@@ -57,7 +69,7 @@ impl PassRules {
     /// removed.
     fn new_horizon(&self) -> TimestampMs {
         let time = i64::try_from(self.delete_retention_ms).unwrap_or(i64::MAX);
-        TimestampMs::new(self.now.get().saturating_add(time).max(0))
+        TimestampMs::new(self.latest.get().saturating_add(time).max(0))
     }
 
     /// Returns whether the batch has a delete horizon that has passed, so that its tombstones or its marker can go.
@@ -191,6 +203,9 @@ impl<'a> BatchFilter<'a> {
         let unpacked = batch.unpack(DECOMPRESSED_BYTES_MAX)?;
         let tombstones_go = self.rules.is_past_horizon(header) || mutation::is_on(Mutation::TombstonesGoAtOnce);
         let stays = |record: &Record| {
+            if self.rules.last_record == Some(record.offset) {
+                return true;
+            }
             // A record without a key can never be replaced by a newer one, so it is removed. Producers can't write such
             // records to a compacted topic, but they may be older than the topic's policy.
             let Some(key) = &record.key else { return false };
@@ -208,7 +223,8 @@ impl<'a> BatchFilter<'a> {
             tombstones += usize::from(kept && record.key.is_some() && record.value.is_none());
         }
         let horizon = (tombstones > 0 && header.delete_horizon().is_none()).then(|| self.rules.new_horizon());
-        if tombstones > 0 {
+        // A tombstone that has outlived its horizon as the last record needs no pass before another record follows.
+        if tombstones > 0 && !tombstones_go {
             self.horizons.add(header.delete_horizon().unwrap_or(self.rules.new_horizon()));
         }
         if count == 0 {

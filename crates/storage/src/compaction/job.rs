@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use highwater_record::EpochHistory;
-use highwater_types::{LeaderEpoch, Offset, ProducerId};
+use highwater_types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
 
 use super::filter::{BatchFilter, BatchOutcome, DeleteHorizons, PassRules};
 use super::key_map::KeyMap;
@@ -40,6 +40,8 @@ pub(crate) struct PassPlan {
     pub(crate) merge_window_ms: Option<u64>,
     pub(crate) index_interval_bytes: u32,
     pub(crate) delete_retention_ms: u64,
+    /// No committed record follows `segments`, and the last one in them has to stay.
+    pub(crate) keeps_last_record: bool,
     pub(crate) limits: CompactionLimits,
     /// Held while the pass is running, so that no other one begins.
     pub(crate) _running: Arc<()>,
@@ -125,13 +127,11 @@ impl Rewritten {
 
 impl CompactionJob {
     pub(crate) fn new(plan: PassPlan) -> Self {
-        let CompactionLimits { now, all_in_sync, keys_max, .. } = plan.limits;
-        let rules =
-            PassRules::new(now, plan.delete_retention_ms, all_in_sync, plan.batches_to_keep.clone(), &plan.aborted);
+        let rules = PassRules::new(&plan.limits, plan.delete_retention_ms, plan.batches_to_keep.clone(), &plan.aborted);
         let reader = SegmentsReader::new(&plan.segments);
         let pass = RunningPass {
             rules,
-            keys: KeyMap::new(keys_max),
+            keys: KeyMap::new(plan.limits.keys_max),
             clean_to: plan.dirty_from,
             reading_keys: Some(KeyReading { reader, states: ProducerStates::default(), is_full: false }),
             groups: VecDeque::new(),
@@ -251,6 +251,9 @@ impl RunningPass {
             if plan.producers.contains(&header.producer_id) {
                 states.apply(header, marker_of(batch));
             }
+            if plan.keeps_last_record {
+                self.rules.note_last_record(header);
+            }
             if !*is_full && header.next_offset() > plan.dirty_from {
                 *is_full = !self.rules.note_keys(batch, &mut self.keys)?;
                 if !*is_full {
@@ -358,8 +361,11 @@ impl RunningPass {
 /// records would never expire. So only segments of the same window of time are merged. The windows are fixed, because a
 /// limit on the distance between two segments would move on with each pass.
 fn group_segments(plan: &PassPlan, clean_to: Offset) -> VecDeque<Vec<SealedSegment>> {
-    let window =
-        |sealed: &SealedSegment| u64::try_from(sealed.max_timestamp.get()).ok()?.checked_div(plan.merge_window_ms?);
+    let window = |sealed: &SealedSegment| {
+        let window_ms = plan.merge_window_ms?;
+        let arrival = sealed.segment.arrival(&*plan.disk).ok().flatten();
+        u64::try_from(arrival.unwrap_or(TimestampMs::NONE).max(sealed.max_timestamp).get()).ok()?.checked_div(window_ms)
+    };
     let has_same_window = |group: &[SealedSegment], sealed| {
         group.iter().find_map(window).zip(window(sealed)).is_none_or(|(of_group, own)| of_group == own)
     };

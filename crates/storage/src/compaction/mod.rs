@@ -29,6 +29,8 @@
 //! - A tombstone or a marker is removed `delete.retention.ms` after it became clean. The batch stores that time, its
 //!   delete horizon. It is removed only while every replica is in sync ([`CompactionLimits::all_in_sync`]), because a
 //!   replica that lags must not miss the deletion of a key.
+//! - The last record of the log stays until another one follows, even if it is a tombstone. Some clients read a topic
+//!   until they get that offset. With `max.compaction.lag.ms`, which is a promise to erase, it goes like any other.
 //! - Records without a key are removed, as in Kafka. They were written before the topic was compacted, and nothing
 //!   could ever replace them.
 //! - Every old file stays as it was until the rename is on the disk: see [`Settlement`].
@@ -54,8 +56,10 @@ use crate::error::CorruptRange;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactionLimits {
     pub high_watermark: Offset,
-    /// The wall clock.
+    /// A time that is not too late, by which delete horizons pass.
     pub now: TimestampMs,
+    /// A time that is not too early, from which new delete horizons count.
+    pub latest: TimestampMs,
     /// Every replica of the partition is in sync, and so has everything below the high watermark.
     pub all_in_sync: bool,
     /// The most keys that a pass keeps in memory.

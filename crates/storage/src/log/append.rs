@@ -244,6 +244,7 @@ impl Log {
             self.sync.add_active_segment();
             return Err(self.handle_failed_write(error));
         }
+        self.active.segment.unload_arrival();
         self.sync.add_batches(base_offset, &pieces, total);
         self.config.status.spend(total);
         self.bytes_since_checkpoint += total;

@@ -126,10 +126,8 @@ impl Log {
         if self.compaction.running.upgrade().is_some() {
             return None;
         }
-        let high_watermark = limits.high_watermark.min(self.high_watermark);
-        let unstable = self.producers.states.first_unstable_offset(high_watermark);
         let synced = self.sync.flushed().min(self.checkpoint.recovery_point_after_crash());
-        let bound = high_watermark.min(unstable.unwrap_or(Offset::MAX)).min(synced);
+        let bound = self.stable_end(limits).min(synced);
         let lag = i64::try_from(config.lag_min_ms).unwrap_or(i64::MAX);
         let newest = limits.now.get().saturating_sub(lag);
         let is_old = |sealed: &SealedSegment| {
@@ -138,6 +136,12 @@ impl Log {
         let may_be_cleaned = |sealed: &&SealedSegment| sealed.end <= bound && is_old(sealed);
         let segments: Vec<SealedSegment> = self.sealed.iter().take_while(may_be_cleaned).cloned().collect();
         (!segments.is_empty()).then_some(segments)
+    }
+
+    /// Returns the offset below which all records are committed, and all transactions have ended.
+    fn stable_end(&self, limits: &CompactionLimits) -> Offset {
+        let high_watermark = limits.high_watermark.min(self.high_watermark);
+        high_watermark.min(self.producers.states.first_unstable_offset(high_watermark).unwrap_or(Offset::MAX))
     }
 
     /// Begins a pass. Returns `None` if there is nothing to clean, or if another pass is running.
@@ -165,6 +169,7 @@ impl Log {
                 merge_window_ms: log.config.retention_ms.map(|_| log.config.segment_ms),
                 index_interval_bytes: log.config.index_interval_bytes,
                 delete_retention_ms: log.config.compaction?.delete_retention_ms,
+                keeps_last_record: end >= log.stable_end(&limits) && log.config.compaction?.lag_max_ms.is_none(),
                 limits,
                 _running: running,
             }))
@@ -293,6 +298,7 @@ impl Log {
         CompactionLimits {
             high_watermark: self.high_watermark,
             now: TimestampMs::new(now),
+            latest: TimestampMs::new(now),
             all_in_sync: true,
             keys_max: 1 << 20,
         }

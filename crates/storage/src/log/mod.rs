@@ -13,6 +13,7 @@
 //! - After a failed write or sync nothing is written any more (T44).
 
 mod append;
+mod arrival;
 mod checkpoint;
 mod close;
 mod compact;
@@ -38,6 +39,7 @@ mod upload;
 mod walk;
 
 pub use append::Appended;
+pub use arrival::SegmentArrival;
 pub use copy::{CopyEnd, CopyProgress, CopySource, LogCopy};
 pub use discard::{DiscardJob, Replacement};
 pub use newest::NewestSearch;
@@ -131,6 +133,8 @@ pub struct Log {
     running_repair: Option<repair::RunningRepair>,
     /// The lowest offset from which on records were truncated or replaced since the last [`Log::copy_source`].
     replaced_from: Option<Offset>,
+    /// The arrival of the records from this offset on is not known yet: see [`Log::review_arrivals`].
+    unknown_arrival_from: Offset,
     state: LogState,
 }
 
@@ -176,6 +180,10 @@ impl Log {
         }
         if !report.clean {
             log.mark_unsynced_after_recovery(unsynced_indexes, report.created);
+            if report.recovery_point < log.end_offset() {
+                // The crash may have lost the times of the files, and recovery may have written to them.
+                log.unknown_arrival_from = report.recovery_point;
+            }
         }
         log.compaction =
             CompactionState::load(&*log.disk, &log.dir, &log.epochs, (log.end_offset(), report.recovery_point))
@@ -230,6 +238,7 @@ impl Log {
             removals: PendingRemovals::default(),
             running_repair: None,
             replaced_from: None,
+            unknown_arrival_from: Offset::MAX,
             state: LogState::Open,
         }
     }

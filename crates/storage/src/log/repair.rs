@@ -106,6 +106,7 @@ impl RepairJob {
         let segment = &self.sealed.segment;
         let io = |source| RepairError::Io { path: segment.log_path(), source };
         let file = self.disk.open(&segment.log_path(), OpenMode::ReadWrite).map_err(io)?;
+        segment.load_arrival(&*file).map_err(io)?;
         let place = self.locate_corruption(&*file).map_err(io)?;
         let batches = self.clip_to_log_start(clip_fillers(batches, &place), &place);
         let batches = self.extend_to_corruption_start(batches, &place)?;
@@ -263,6 +264,8 @@ impl RepairJob {
 
     /// Rebuilds the indexes of the segment, and syncs them.
     fn rebuild_indexes(&self, segment: Arc<Segment>, file: &dyn DiskFile, len: u64) -> io::Result<SealedSegment> {
+        // The repair has added no new records.
+        self.sealed.segment.store_arrival(file)?;
         let mut index = Indexer::default();
         let mut scanner = Scanner::new(file, 0, segment.base, len).headers_only();
         for_each_header(&mut scanner, |header, position| {

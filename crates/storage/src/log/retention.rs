@@ -11,7 +11,6 @@
 //! second sync makes the start 10 durable, and deletes the segment. If a snapshot at or after the new start is durable
 //! already, one sync is enough.
 
-use std::io;
 use std::sync::Arc;
 
 use highwater_record::EpochHistory;
@@ -19,15 +18,14 @@ use highwater_types::reach::{self, Mark};
 use highwater_types::{Offset, TimestampMs};
 
 use super::Log;
-use crate::disk::{self, DiskFile};
+use crate::disk;
 use crate::error::LogError;
 use crate::segment::SealedSegment;
 
 /// The reason for which retention removed a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeletionReason {
-    /// The segment's newest record is older than `retention.ms`. If that record has no usable timestamp, the last write
-    /// to the file counts.
+    /// Both the segment's newest timestamp and the arrival of its last record are older than `retention.ms`.
     Age,
     /// The log is larger than `retention.bytes`.
     Size,
@@ -50,30 +48,32 @@ pub(super) struct LogStart {
     pub(super) removals: u64,
 }
 
-/// Returns the time of a segment's newest record, by its greatest timestamp. A producer may leave that out, or have a
-/// wrong clock. So if it is missing, before 1970 or in the future, the time of the file's last write counts, as in
-/// Kafka.
-///
-/// Example: a producer writes one timestamp in microseconds instead of milliseconds. Without this rule, that record
-/// would keep its segment, and all later ones, for 50,000 years.
-fn newest_record_time(
-    max_timestamp: TimestampMs,
-    now: TimestampMs,
-    file: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>,
-) -> Option<TimestampMs> {
-    if TimestampMs::new(0) <= max_timestamp && max_timestamp <= now {
-        return Some(max_timestamp);
-    }
-    file().and_then(|file| file.modified()).ok().flatten()
-}
-
 impl Log {
-    /// Returns the time of a sealed segment's newest record ([`newest_record_time`]); `None` if it can't be found out.
-    /// The greatest timestamp of a corrupt segment is not known, so the last write to its file counts.
-    pub(super) fn sealed_record_time(&self, sealed: &SealedSegment, now: TimestampMs) -> Option<TimestampMs> {
+    /// Returns a segment's greatest timestamp, unless it is missing, before 1970, in the future, or not known because
+    /// the segment is corrupt.
+    ///
+    /// Example: a producer writes one timestamp in microseconds instead of milliseconds. If it counted, that record
+    /// would keep its segment, and all later ones, for 50,000 years.
+    fn usable_timestamp(&self, sealed: &SealedSegment, now: TimestampMs) -> Option<TimestampMs> {
         let is_corrupt = self.corruption.iter().any(|range| range.start < sealed.end && sealed.base() < range.end);
-        let max_timestamp = if is_corrupt { TimestampMs::NONE } else { sealed.max_timestamp };
-        newest_record_time(max_timestamp, now, || sealed.segment.file(&*self.disk))
+        Some(sealed.max_timestamp).filter(|time| !is_corrupt && (TimestampMs::new(0)..=now).contains(time))
+    }
+
+    /// Returns the time of a segment's newest record: its timestamp, or else its arrival. `None` if neither is known.
+    pub(super) fn sealed_record_time(&self, sealed: &SealedSegment, now: TimestampMs) -> Option<TimestampMs> {
+        self.usable_timestamp(sealed, now).or_else(|| sealed.segment.arrival(&*self.disk).ok().flatten())
+    }
+
+    /// Returns whether both the newest timestamp of a segment and the arrival of its last record are older than
+    /// `retention.ms`.
+    fn has_expired(&self, sealed: &SealedSegment, now: TimestampMs) -> bool {
+        let Some(retention_ms) = self.config.retention_ms else { return false };
+        let is_old = |time: TimestampMs| {
+            u64::try_from(now.get().saturating_sub(time.get())).is_ok_and(|age_ms| age_ms > retention_ms)
+        };
+        let timestamp = self.usable_timestamp(sealed, now);
+        timestamp.is_none_or(is_old)
+            && sealed.segment.arrival(&*self.disk).is_ok_and(|arrival| arrival.or(timestamp).is_some_and(is_old))
     }
 
     pub(super) fn is_roll_due(&self, now: TimestampMs) -> bool {
@@ -137,16 +137,9 @@ impl Log {
     ) -> Result<Vec<DeletedSegment>, LogError> {
         self.checked(|log| {
             log.check_open()?;
-            let retention_ms = log.config.retention_ms;
-            let is_old = |written: Option<TimestampMs>| {
-                let age = written.and_then(|written| u64::try_from(now.get().saturating_sub(written.get())).ok());
-                age.zip(retention_ms).is_some_and(|(age, limit)| age > limit)
-            };
-            let newest = log.active.index.max_timestamp.unwrap_or(TimestampMs::NONE);
             if log.active.len > 0
                 && log.active.end <= high_watermark
-                && retention_ms.is_some()
-                && is_old(newest_record_time(newest, now, || Ok(log.active.file.clone())))
+                && log.has_expired(&log.segment_at(log.active.end), now)
             {
                 match log.roll() {
                     // Disk space or file descriptors ran out: keep the segment, and seal it once that has passed.
@@ -158,7 +151,7 @@ impl Log {
             let mut deleted = Vec::new();
             for sealed in log.sealed.iter().take_while(|sealed| sealed.end <= high_watermark) {
                 let too_large = log.config.retention_bytes.is_some_and(|limit| size - sealed.len >= limit);
-                let reason = if retention_ms.is_some() && is_old(log.sealed_record_time(sealed, now)) {
+                let reason = if log.has_expired(sealed, now) {
                     DeletionReason::Age
                 } else if too_large {
                     DeletionReason::Size

@@ -297,6 +297,49 @@ fn a_log_without_new_records_gets_one_more_pass_for_its_tombstones() {
 }
 
 #[test]
+fn the_last_record_stays_until_another_one_follows() {
+    for in_transaction in [false, true] {
+        let mut f = fixture(10_000);
+        f.append(put(&[("a", "1"), ("b", "1")]));
+        f.append(from(in_transaction.then_some((7, 0, 0, true)), &[("a", "-"), ("b", "-")]));
+        if in_transaction {
+            f.log.append_marker(&end_of(7, 0, true), EPOCH, ms(0)).unwrap();
+        }
+        f.roll_and_commit();
+        for now in [5_000, 6_000] {
+            f.compact(now).unwrap().unwrap();
+        }
+        assert_eq!(kept(&f), [found(3, "b", "-")]);
+        assert!(f.compact(99_000).is_none(), "the tombstone causes no further passes");
+        let next = f.append(put(&[("c", "1")]));
+        f.roll_and_commit();
+        f.compact(99_000).unwrap().unwrap();
+        assert_eq!(kept(&f), [found(next.get(), "c", "1")]);
+    }
+}
+
+#[test]
+fn the_last_tombstone_goes_if_the_topic_limits_the_compaction_lag() {
+    let mut f = fixture(10_000);
+    f.log.config.compaction.as_mut().unwrap().lag_max_ms = Some(60_000);
+    f.append(put(&[("a", "1"), ("b", "-")]));
+    f.roll_and_commit();
+    for now in [5_000, 6_000] {
+        f.compact(now).unwrap().unwrap();
+    }
+    assert_eq!(kept(&f), [found(0, "a", "1")]);
+}
+
+#[test]
+fn a_slow_clock_does_not_shorten_the_life_of_a_tombstone() {
+    let mut f = fixture(10_000);
+    f.append(put(&[("a", "-"), ("b", "1")]));
+    f.roll_and_commit();
+    f.compact_with(CompactionLimits { latest: ms(50_000), ..f.log.compaction_limits(0) }).unwrap().unwrap();
+    assert_eq!(f.all()[0].header().delete_horizon(), Some(ms(51_000)));
+}
+
+#[test]
 fn a_pass_reports_its_bytes_in_steps_and_can_end_after_any_of_them() {
     let mut f = fixture(64 << 20);
     let value = "v".repeat(1 << 20);

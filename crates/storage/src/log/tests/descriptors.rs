@@ -76,7 +76,13 @@ fn compaction_succeeds_or_can_be_retried_with_any_number_of_free_descriptors() {
 #[test]
 fn a_swap_that_loses_its_last_descriptor_leaves_the_data_dir_online() {
     let mut f = with_three_values();
-    let limits = crate::CompactionLimits { high_watermark: offset(3), now: ms(0), all_in_sync: true, keys_max: 10 };
+    let limits = crate::CompactionLimits {
+        high_watermark: offset(3),
+        now: ms(0),
+        latest: ms(0),
+        all_in_sync: true,
+        keys_max: 10,
+    };
     let job = f.log.begin_compaction(limits).unwrap();
     let swap = |rewritten| {
         f.hardware.set_open_files_max(0);

@@ -70,6 +70,74 @@ fn records_whose_time_is_missing_or_still_to_come_are_as_old_as_their_file() {
     }
 }
 
+const DAY: i64 = 24 * 3_600_000;
+
+impl Fixture {
+    fn keeping_a_week() -> Self {
+        Self::with(|config| config.retention_ms = Some(7 * DAY as u64))
+    }
+
+    /// Appends a record that is dated day 1. It has arrived on day `arrival`, and the machine's clock shows `own`.
+    fn append_old(&mut self, arrival: i64, own: i64) {
+        self.hardware.set_time(ms(own * DAY));
+        let from = self.append(batch(1, 10, DAY));
+        self.log.note_arrival(from, Some(ms(arrival * DAY)), ms(own * DAY));
+    }
+
+    /// Applies retention at noon of a day, and returns the log's start.
+    fn start_on_day(&mut self, day: i64) -> i64 {
+        let now = ms(day * DAY + DAY / 2);
+        self.log.review_arrivals(now);
+        self.log.apply_retention(now, self.log.end_offset()).unwrap();
+        self.log.start_offset().get()
+    }
+}
+
+/// The machine's clock is right, is slow, or shows the later day on which the replica has copied the record.
+#[test]
+fn retention_counts_from_the_arrival_of_an_old_record() {
+    for (own, restarts) in [40, 10, 45].into_iter().flat_map(|own| [(own, false), (own, true)]) {
+        let mut f = Fixture::keeping_a_week();
+        f.append_old(40, own);
+        f.commit();
+        if restarts {
+            f.restart_in_order();
+        }
+        assert_eq!([46, 47].map(|day| f.start_on_day(day)), [0, 1], "written on day {own}");
+    }
+}
+
+#[test]
+fn an_arrival_that_is_unknown_or_in_the_future_counts_from_the_next_review() {
+    let cases: [fn(&mut Fixture); 3] = [
+        |f| f.append_old(9_000, 40),
+        |f| {
+            f.append_old(10, 10);
+            f.log.note_arrival(offset(0), None, ms(10 * DAY));
+        },
+        |f| {
+            f.append_old(10, 10);
+            f.reopen(Crash::Process);
+        },
+    ];
+    for (case, append) in cases.into_iter().enumerate() {
+        let mut f = Fixture::keeping_a_week();
+        append(&mut f);
+        f.commit();
+        assert_eq!([40, 47, 48].map(|day| f.start_on_day(day)), [0, 0, 1], "case {case}");
+    }
+}
+
+#[test]
+fn a_truncation_keeps_the_arrival() {
+    let mut f = Fixture::keeping_a_week();
+    (0..2).for_each(|_| f.append_old(40, 10));
+    f.log.truncate_to(offset(1)).unwrap();
+    f.commit();
+    f.restart_in_order();
+    assert_eq!([46, 47].map(|day| f.start_on_day(day)), [0, 1]);
+}
+
 #[test]
 fn delete_records_never_moves_the_start_back_or_beyond_the_end() {
     let mut f = Fixture::small();
