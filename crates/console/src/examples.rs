@@ -59,7 +59,6 @@ pub fn busy() -> ClusterReport {
                 led_bytes: (share * f64::from(1 << 30)) as u64,
                 bucket_only_bytes: 0,
                 led_records: Some(share as u64 * 1000),
-                expired_timestamp: None,
                 bytes_in_per_second: share * 1_000_000.0,
                 records_in_per_second: share * 10.0,
                 bytes_out_per_second: share * 2_000_000.0,

@@ -336,10 +336,6 @@ finding_kinds! {
     CONNECTION_LEAK = Notice, "connection_leak",
         "A client has more than 200 connections, most of them idle, and keeps opening new ones.",
         "Let the application close its clients, or reuse one.";
-    RECORDS_ARRIVE_EXPIRED = Notice, "records_arrive_expired",
-        "In the last 10 minutes, a producer has written records whose timestamps are older than `retention.ms`, and \
-         more than an hour old. Retention can delete them before anybody reads them.",
-        "Correct the producer's timestamps, or set `message.timestamp.type=LogAppendTime`.";
     CLOCK_SKEW = Notice, "clock_skew",
         "The clock of a broker differs from the cluster's time by more than a minute. It decides whether tokens and \
          certificates are valid.",

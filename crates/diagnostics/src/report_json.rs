@@ -75,7 +75,6 @@ mod tests {
             led_bytes: 2,
             bucket_only_bytes: 26,
             led_records: Some(27),
-            expired_timestamp: Some(TimestampMs::new(28)),
             bytes_in_per_second: 3.5,
             records_in_per_second: 4.5,
             bytes_out_per_second: 5.5,

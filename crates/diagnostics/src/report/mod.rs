@@ -253,9 +253,6 @@ pub struct TopicActivity {
     /// The number of offsets from the log starts of these partitions to their high watermarks. `None`: the broker leads
     /// none.
     pub led_records: Option<u64>,
-    /// The timestamp of a batch that had passed `retention.ms` when one of these partitions got it in the last minutes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expired_timestamp: Option<TimestampMs>,
     #[serde(deserialize_with = "rate")]
     pub bytes_in_per_second: f64,
     #[serde(deserialize_with = "rate")]
@@ -282,7 +279,6 @@ impl AddAssign<&TopicActivity> for TopicActivity {
         if let Some(records) = other.led_records {
             *self.led_records.get_or_insert(0) += records;
         }
-        self.expired_timestamp = self.expired_timestamp.max(other.expired_timestamp);
         self.bytes_in_per_second += other.bytes_in_per_second;
         self.records_in_per_second += other.records_in_per_second;
         self.bytes_out_per_second += other.bytes_out_per_second;

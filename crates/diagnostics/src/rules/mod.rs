@@ -90,7 +90,7 @@ pub(crate) fn find(report: &ClusterReport) -> Vec<Finding> {
     let is_news = |finding: &Finding| !are_groups_unavailable || finding.code != GROUPS_NOT_CHECKED.code;
     found.extend(limits::find(report).into_iter().filter(is_news));
     // The finding about a group's lag may have named the same cause.
-    let symptoms = [rejections::find(report, has_cluster_fault), retention::find_expired_writes(report)].concat();
+    let symptoms = rejections::find(report, has_cluster_fault);
     let symptoms: Vec<Finding> =
         symptoms.into_iter().filter(|symptom| !found.iter().any(|known| explains(known, symptom))).collect();
     found.extend(symptoms);

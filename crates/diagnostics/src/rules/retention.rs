@@ -1,17 +1,15 @@
-//! Committed offsets that are outside of their logs or will be soon, and records that have expired when they arrive.
-//! Also reports that retention is paused.
+//! Committed offsets that are outside of their logs or will be soon. Also reports that retention is paused.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_metadata::{Event, EventKind, TopicState};
 use highwater_types::units::{format_bytes, format_duration};
-use highwater_types::{Offset, TimestampMs, TopicId, utc};
+use highwater_types::{Offset, TimestampMs, utc};
 
-use super::{HOUR_MS, keep_first};
+use super::HOUR_MS;
 use crate::commands;
 use crate::finding::{Finding, Subject};
-use crate::kinds::{DELETION_PAUSED, OFFSET_BEYOND_END, RECORDS_ARRIVE_EXPIRED, RECORDS_EXPIRING, RECORDS_LOST_UNREAD};
+use crate::kinds::{DELETION_PAUSED, OFFSET_BEYOND_END, RECORDS_EXPIRING, RECORDS_LOST_UNREAD};
 use crate::lag::age;
 use crate::report::{ClusterReport, GroupPartition, GroupReport};
 use crate::words::{count, list};
@@ -20,8 +18,6 @@ use crate::words::{count, list};
 const WAITED_MIN: Duration = Duration::from_secs(10);
 /// September 2001. A time in seconds is below this, if it is read as milliseconds.
 const PLAUSIBLE_TIMESTAMP_MIN: i64 = 1_000_000_000_000;
-const OLD_TIMESTAMPS_ADVICE: &str = "Retention uses the timestamps that producers set. Correct the producer. If it \
-                                     must write old records, let the brokers set the timestamps of new ones.";
 
 pub(super) fn find_paused_deletion(report: &ClusterReport) -> Option<Finding> {
     report.image.cluster_configs.is_deletion_paused().then(|| Finding {
@@ -40,43 +36,6 @@ pub(super) fn find(report: &ClusterReport, group: &GroupReport) -> impl Iterator
     let lost = lost(report, group);
     let expiring = if lost.is_none() { expiring(report, group) } else { None };
     [beyond_end(report, group), lost, expiring].into_iter().flatten()
-}
-
-/// Describes the topics whose new records retention may delete immediately.
-pub(super) fn find_expired_writes(report: &ClusterReport) -> Vec<Finding> {
-    let activities = report.brokers.values().flat_map(|broker| &broker.topics);
-    let expired: BTreeMap<TopicId, TimestampMs> =
-        activities.filter_map(|(topic, activity)| Some((*topic, activity.expired_timestamp?))).collect();
-    let describe = |(topic, at): (TopicId, TimestampMs)| {
-        let topic = report.image.topic(topic).filter(|topic| is_expired(report, topic, at))?;
-        let name = &topic.name;
-        Some(Finding {
-            subjects: vec![Subject::Topic(name.clone())],
-            what: format!("New records of `{name}` are already expired on arrival, and can be deleted unread."),
-            why: format!("{}{}", old_timestamp_text(report, "A new record", at), limits_text(topic)),
-            advice: OLD_TIMESTAMPS_ADVICE.to_owned(),
-            commands: vec![use_append_time(topic), commands::describe_topic(name)],
-            ..RECORDS_ARRIVE_EXPIRED.finding()
-        })
-    };
-    keep_first(&expired.into_iter().filter_map(describe).collect::<Vec<_>>(), "topic")
-}
-
-fn is_expired(report: &ClusterReport, topic: &TopicState, at: TimestampMs) -> bool {
-    topic.config().retention_ms.is_some_and(|ms| age(at, report.now) >= Duration::from_millis(ms))
-}
-
-fn old_timestamp_text(report: &ClusterReport, record: &str, at: TimestampMs) -> String {
-    let problem = if at.get() < PLAUSIBLE_TIMESTAMP_MIN {
-        "may be in seconds instead of milliseconds".to_owned()
-    } else {
-        format!("is {} old", format_duration(age(at, report.now)))
-    };
-    format!("{record} has the timestamp {}, which {problem}.", at.get())
-}
-
-fn use_append_time(topic: &TopicState) -> String {
-    commands::set_config(&topic.name, "message.timestamp.type", "LogAppendTime")
 }
 
 fn subjects(group: &GroupReport, topic: &TopicState, partition: &GroupPartition) -> Vec<Subject> {
@@ -128,7 +87,7 @@ fn lost(report: &ClusterReport, group: &GroupReport) -> Option<Finding> {
     let id = partition.partition.partition;
     let records: u64 = losses().map(|(_, lost)| lost.records).sum();
     let were = if records == 1 { "was" } else { "were" };
-    let finding = Finding {
+    Some(Finding {
         subjects: subjects(group, topic, partition),
         what: format!("{} {were} deleted before group `{}` had read them.", count(records, "record"), group.group),
         why: format!(
@@ -146,8 +105,7 @@ fn lost(report: &ClusterReport, group: &GroupReport) -> Option<Finding> {
         ),
         commands: vec![commands::describe_topic(name), commands::describe_group(&group.group)],
         ..RECORDS_LOST_UNREAD.finding()
-    };
-    Some(with_old_timestamps(report, topic, partition, finding))
+    })
 }
 
 /// Says what retention keeps of a topic. Empty if it deletes nothing.
@@ -159,36 +117,12 @@ pub(super) fn limits_text(topic: &TopicState) -> String {
     if limits.is_empty() { String::new() } else { format!(" A partition keeps at most {}.", list(limits)) }
 }
 
-/// Names the producers' timestamps as the cause, if a record has expired by a timestamp from long before it can have
-/// been written. A longer retention would be the wrong advice.
-fn with_old_timestamps(
-    report: &ClusterReport,
-    topic: &TopicState,
-    partition: &GroupPartition,
-    finding: Finding,
-) -> Finding {
-    let is_creation = |event: &&Event| {
-        matches!(
-            &event.kind, EventKind::TopicCreated { topic: created, .. } if *created == topic.name
-        )
-    };
+/// Returns whether a timestamp is from long before its record can have been written. Retention counts from the arrival
+/// of such a record, which the report does not have.
+fn is_backdated(report: &ClusterReport, topic: &TopicState, at: TimestampMs) -> bool {
+    let is_creation = |event: &&Event| matches!(&event.kind, EventKind::TopicCreated { topic: created, .. } if *created == topic.name);
     let created_at = report.image.events.iter().rev().find(is_creation).map(|event| event.at.get());
-    let is_implausible = |at: TimestampMs| at.get() < created_at.map_or(PLAUSIBLE_TIMESTAMP_MIN, |at| at - HOUR_MS);
-    let unread = partition.backlog.oldest.filter(|(_, at)| is_implausible(*at) && is_expired(report, topic, *at));
-    let (evidence, show) = match (unread, report.topic_activity(topic.id).expired_timestamp) {
-        (Some((offset, at)), _) => (
-            old_timestamp_text(report, &format!("The record at offset {offset}"), at),
-            Some(commands::show_record(&topic.name, partition.partition.partition, offset)),
-        ),
-        (None, Some(at)) => (old_timestamp_text(report, "A new record", at), None),
-        (None, None) => return finding,
-    };
-    Finding {
-        why: format!("{} {evidence}", finding.why),
-        advice: OLD_TIMESTAMPS_ADVICE.to_owned(),
-        commands: show.into_iter().chain([use_append_time(topic)]).collect(),
-        ..finding
-    }
+    at.get() < created_at.map_or(PLAUSIBLE_TIMESTAMP_MIN, |at| at - HOUR_MS)
 }
 
 /// A limit of retention that unread records come near.
@@ -205,15 +139,18 @@ fn near_limit(report: &ClusterReport, topic: &TopicState, partition: &GroupParti
     let age = age(written_at, report.now);
     let bytes = partition.backlog.unread_bytes;
     let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-    let by_time = config.retention_ms.filter(|max| is_near(age_ms, max)).map(|max| NearLimit {
-        evidence: format!(
-            "is {} old by its timestamp, and the topic keeps records for {}",
-            format_duration(age),
-            format_duration(Duration::from_millis(max))
-        ),
-        config: "retention.ms",
-        value: max.max(age_ms),
-    });
+    let by_time = config
+        .retention_ms
+        .filter(|max| is_near(age_ms, max) && !is_backdated(report, topic, written_at))
+        .map(|max| NearLimit {
+            evidence: format!(
+                "is {} old by its timestamp, and the topic keeps records for {}",
+                format_duration(age),
+                format_duration(Duration::from_millis(max))
+            ),
+            config: "retention.ms",
+            value: max.max(age_ms),
+        });
     let by_size = config.retention_bytes.filter(|max| is_near(bytes, max)).map(|max| NearLimit {
         evidence: format!("is about {} from the end, and a partition keeps {}", format_bytes(bytes), format_bytes(max)),
         config: "retention.bytes",
@@ -236,7 +173,7 @@ fn expiring(report: &ClusterReport, group: &GroupReport) -> Option<Finding> {
     let (topic, partition, (offset, limit)) = near.next()?;
     let name = &topic.name;
     let id = partition.partition.partition;
-    let finding = Finding {
+    Some(Finding {
         subjects: subjects(group, topic, partition),
         what: format!("Records of `{name}` may be deleted soon, before group `{}` has read them.", group.group),
         why: format!(
@@ -251,6 +188,5 @@ fn expiring(report: &ClusterReport, group: &GroupReport) -> Option<Finding> {
             commands::describe_group(&group.group),
         ],
         ..RECORDS_EXPIRING.finding()
-    };
-    Some(with_old_timestamps(report, topic, partition, finding))
+    })
 }

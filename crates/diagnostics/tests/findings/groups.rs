@@ -130,16 +130,14 @@ fn a_partition_that_no_member_has_is_reported_while_the_group_reads_its_topic() 
 }
 
 #[test]
-fn records_that_expire_by_a_wrong_timestamp_get_no_longer_retention() {
-    let mut fixture = fixture(61_000, 10_000.0);
-    let mut set_timestamp = |at| {
+fn a_backdated_record_is_not_reported_as_expiring() {
+    for at in [TimestampMs::new(1_357_034_400), ago(90 * 86_400)] {
+        let mut fixture = fixture(61_000, 10_000.0);
         fixture.report.groups[0].partitions[0].backlog.oldest = Some((Offset::new(1000), at));
         fixture.add_event(ago(600), EventKind::TopicCreated { topic: name("orders"), partitions: 2 });
-        fixture.assert_says("--config message.timestamp.type=LogAppendTime");
-        fixture.texts().remove(0)
-    };
-    assert!(set_timestamp(TimestampMs::new(1_357_034_400)).contains("may be in seconds"));
-    assert!(set_timestamp(ago(90 * 86_400)).contains("which is 90 days old"));
+        let texts = fixture.texts();
+        assert!(!texts.iter().any(|text| text.starts_with("records_expiring")), "{texts:?}");
+    }
 }
 
 #[test]

@@ -67,7 +67,6 @@ fn the_facts_of_a_topic_say_where_it_is_and_who_uses_it() {
         led_bytes: 1 << 30,
         bucket_only_bytes: 0,
         led_records: None,
-        expired_timestamp: None,
         bytes_in_per_second: 2048.0,
         records_in_per_second: 10.0,
         bytes_out_per_second: 1024.0,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_diagnostics::*;
-use highwater_types::{ErrorCode, TimestampMs};
+use highwater_types::ErrorCode;
 
 use super::fixture::{Fixture, ago, b};
 
@@ -236,18 +236,4 @@ fn busy_clients_are_no_flood() {
     ] {
         assert_eq!(fixture.texts(), NOTHING, "{style}");
     }
-}
-
-#[test]
-fn records_that_arrive_expired_are_named_also_if_no_group_reads_them() {
-    let mut fixture = Fixture::with_payments();
-    let topic = fixture.topic("payments").id;
-    for (timestamp, problem) in [(TimestampMs::new(1_357_034_400), "in seconds"), (ago(30 * 86_400), "is 30 days old")]
-    {
-        fixture.broker(2).topics.entry(topic).or_default().expired_timestamp = Some(timestamp);
-        fixture.assert_says("records_arrive_expired: New records of `payments` are already expired");
-        fixture.assert_says(problem);
-    }
-    fixture.broker(2).topics.entry(topic).or_default().expired_timestamp = Some(ago(86_400));
-    assert_eq!(fixture.texts(), NOTHING, "the retention was raised since");
 }
