@@ -73,6 +73,16 @@ pub struct Args {
         ]
     )]
     pub mirror: Option<Option<Ending>>,
+    /// Runs three nodes with both roles for ten days, and restarts some while one machine's clock is a month off. Checks
+    /// retention, the stamps of commits, and delayed jobs.
+    #[arg(
+        long,
+        conflicts_with_all = [
+            "size", "minutes", "faults", "lasting", "workloads", "mirror", "only", "plan", "json", "history",
+            "regressions", "replay", "record"
+        ]
+    )]
+    pub clocks: bool,
     /// Injects only these faults of the seed, by the numbers that its event log gives them. Without numbers, none.
     #[arg(
         long, value_delimiter = ',', num_args = 0..=1,
@@ -192,6 +202,9 @@ impl Args {
         if let Some(ending) = self.mirror {
             flags.push("--mirror".to_owned());
             flags.extend(ending.map(Ending::name));
+        }
+        if self.clocks {
+            flags.push("--clocks".to_owned());
         }
         if let Some(size) = self.size {
             flags.extend(["--size".to_owned(), size.to_string()]);

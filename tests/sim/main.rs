@@ -7,6 +7,7 @@
 mod administration;
 mod args;
 mod budget;
+mod clocks;
 mod cluster;
 mod committed;
 mod disks;
@@ -93,6 +94,7 @@ fn run_command(args: &Args) -> io::Result<Verdict> {
     }
     let verdict = match args.mirror {
         Some(ending) => mirror::run(args, ending)?,
+        None if args.clocks => clocks::run(args)?,
         None => one::run(args)?,
     };
     if args.reach {

@@ -146,13 +146,14 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         .mix
         .contains(&Workload::Tiered)
         .then(|| Restore::draw(&world, &nodes, &watch, &event_log, start..start + task.plan.lasts));
-    let mut injector = FaultInjector::new(world.clone(), nodes, watch.clone());
+    let mut injector = FaultInjector::new(world.clone(), nodes.clone(), watch.clone());
     let mut agenda = schedule.agenda(task.only.as_ref());
     let mut is_over = false;
     let mut last_fault = start;
     let mut load_end = start + task.plan.lasts;
     loop {
         let now = sim.elapsed();
+        nodes.iter().for_each(|(host, node)| world.set_disk_time(host, node, now));
         let change = world.metadata.record_changes(&history, now);
         if !watch.borrow_mut().advance(now, change.as_ref()) {
             give_up(progress, &format!("at {now:?}: a check of the disks has failed"), "");

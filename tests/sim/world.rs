@@ -6,14 +6,17 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use highwater_env::{CertificateNames, Env, SeededEntropy, WallClock};
 use highwater_tests::net::Connections;
 use highwater_tier::{BucketFaults, SimulatedBucket};
+use highwater_types::TimestampMs;
 use tokio::sync::watch;
 
 use crate::committed::CommittedMetadata;
 use crate::faults::{BucketFault, Kind};
+use crate::node::Node;
 use crate::swarm::Swarm;
 use crate::tier;
 
@@ -29,16 +32,27 @@ pub struct World {
     are_clients_admitted: watch::Sender<bool>,
     /// How far each host's wall clock is off, in milliseconds.
     skews: Rc<RefCell<BTreeMap<String, Arc<AtomicI64>>>>,
+    /// The milliseconds that [`World::pass_time`] has added to all wall clocks.
+    passed: Arc<AtomicI64>,
 }
 
-/// A host's wall clock: simulated time, plus the host's error in milliseconds.
-struct SimClock(Arc<AtomicI64>);
+/// A host's wall clock: simulated time, plus the time that all clocks have skipped, plus the host's error.
+struct SimClock {
+    passed: Arc<AtomicI64>,
+    skew: Arc<AtomicI64>,
+}
+
+impl SimClock {
+    fn ms_after(&self, elapsed: Duration) -> i64 {
+        // An arbitrary start, in 2026.
+        let now = 1_790_000_000_000 + elapsed.as_millis() as i64;
+        now + self.passed.load(Ordering::Relaxed) + self.skew.load(Ordering::Relaxed)
+    }
+}
 
 impl WallClock for SimClock {
     fn now_ms(&self) -> i64 {
-        // An arbitrary start, in 2026.
-        let now = 1_790_000_000_000 + turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_millis() as i64);
-        now + self.0.load(Ordering::Relaxed)
+        self.ms_after(turmoil::sim_elapsed().unwrap_or_default())
     }
 }
 
@@ -51,6 +65,7 @@ impl World {
             swarm: Rc::new(swarm),
             metadata: CommittedMetadata::default(),
             skews: Rc::default(),
+            passed: Arc::default(),
         };
         world.set_bucket_faults(&[]);
         world
@@ -82,7 +97,7 @@ impl World {
             host.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
         Env {
             net: Arc::new(self.connections.net_for(host)),
-            clock: Arc::new(SimClock(self.skew(host))),
+            clock: Arc::new(self.clock(host)),
             entropy: Arc::new(SeededEntropy::new(self.seed() ^ name ^ life)),
         }
     }
@@ -98,6 +113,22 @@ impl World {
     /// Sets by how many milliseconds the host's wall clock is wrong.
     pub fn set_skew(&self, host: &str, ms: i64) {
         self.skew(host).store(ms, Ordering::Relaxed);
+    }
+
+    /// Lets all wall clocks jump ahead together. That stands for a time in which nothing happens, such as a day.
+    pub fn pass_time(&self, ms: i64) {
+        self.passed.fetch_add(ms, Ordering::Relaxed);
+    }
+
+    /// Lets the node's disk date its files by the host's wall clock. Call it before each step of the simulation.
+    pub fn set_disk_time(&self, host: &str, node: &Node, elapsed: Duration) {
+        if let Some(disk) = node.disk() {
+            disk.set_time(TimestampMs::new(self.clock(host).ms_after(elapsed)));
+        }
+    }
+
+    fn clock(&self, host: &str) -> SimClock {
+        SimClock { passed: Arc::clone(&self.passed), skew: self.skew(host) }
     }
 
     fn skew(&self, host: &str) -> Arc<AtomicI64> {

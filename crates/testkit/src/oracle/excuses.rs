@@ -154,9 +154,8 @@ impl<'a> Excuses<'a> {
     /// Returns whether retention may have taken a record for older than it is. Its writer has stamped it within
     /// `stamped`, and it is gone at `missed_at`.
     ///
-    /// A segment is as old as its greatest timestamp, so the wrong timestamps of other records excuse nothing. A wrong
-    /// cluster time counts until the record is gone: it decides what has expired, and the tier stamps each upload with
-    /// it.
+    /// A segment is no older than its last arrival, so a wrong timestamp alone excuses nothing. A wrong cluster time
+    /// counts until the record is gone, because it decides what has expired.
     pub fn covers_age(&self, stamped: Interval, missed_at: Duration) -> bool {
         let life = *stamped.start()..=missed_at.max(*stamped.end());
         self.grants(

@@ -112,8 +112,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_of_writers_excuses_only_the_records_that_it_may_have_stamped() {
-        let start = || keeps(None, Some(60));
+    fn a_wrong_clock_of_writers_alone_excuses_nothing() {
+        let made = keeps(None, Some(60)).writer_clock(true).stored(id(1, 1), 0);
+        assert_eq!(after_deletion(made), [Anomaly::GoneTooSoon]);
+    }
+
+    #[test]
+    fn wrong_clocks_of_writers_and_a_node_excuse_only_the_records_that_they_may_have_stamped() {
+        let start = || keeps(None, Some(60)).node_clock("a", true);
         let was_wrong = |made: HistoryBuilder| made.writer_clock(true).writer_clock(false);
         let record = id(1, 1);
         assert_eq!(after_deletion(start().writer_clock(true).stored(record, 0).writer_clock(false).later(40)), []);

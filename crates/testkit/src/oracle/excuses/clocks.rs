@@ -1,8 +1,9 @@
 //! The intervals in which wrong clocks can have misled the cluster.
 //!
-//! The writers' clock only stamps records, so its interval ends when it is right again.
+//! Retention counts from a record's arrival, so the writers' clock matters only while a node's clock is wrong too.
+//! That interval ends when one of them is right again.
 //!
-//! The cluster's time is the median of the nodes' clocks, so it takes two wrong ones to move it. A broker keeps that
+//! The cluster's time is the median of the brokers' clocks, so it takes two wrong ones to move it. A broker keeps that
 //! time until its next heartbeat, which any further fault may delay. So that interval ends only after [`QUIET`] without
 //! a fault.
 //!
@@ -25,6 +26,7 @@ const TOLERANCE: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(super) struct WrongClocks<'a> {
     wrong_nodes: BTreeSet<&'a str>,
+    is_writers_wrong: bool,
     of_cluster: Vec<Interval>,
     of_writers: Vec<Interval>,
 }
@@ -33,7 +35,7 @@ impl<'a> WrongClocks<'a> {
     /// Notes the next event of the history.
     pub(super) fn note(&mut self, Timed { at, event }: &'a Timed) {
         match event {
-            Event::WriterClock { is_wrong } => open_or_close(&mut self.of_writers, *is_wrong, *at, TOLERANCE),
+            Event::WriterClock { is_wrong } => self.is_writers_wrong = *is_wrong,
             Event::NodeClock { node, is_wrong } => {
                 if *is_wrong {
                     self.wrong_nodes.insert(node);
@@ -49,6 +51,7 @@ impl<'a> WrongClocks<'a> {
             }
             _ => {}
         }
+        open_or_close(&mut self.of_writers, self.is_writers_wrong && !self.wrong_nodes.is_empty(), *at, TOLERANCE);
     }
 
     /// Returns whether a broker may have had a wrong cluster time at any moment of `time`.
@@ -56,7 +59,7 @@ impl<'a> WrongClocks<'a> {
         overlaps(&self.of_cluster, time)
     }
 
-    /// Returns whether the writers' clock was wrong at any moment of `time`.
+    /// Returns whether both the writers' clock and a node's were wrong at any moment of `time`.
     pub(super) fn may_mislead_writers(&self, time: &Interval) -> bool {
         overlaps(&self.of_writers, time)
     }
