@@ -25,7 +25,7 @@ mod throttles;
 mod tiering;
 mod traces;
 
-pub use clock::{Clock, ClusterTime};
+pub use clock::{Clock, ClusterTime, StatedTime, WallTimes};
 pub use metrics::{ReplicaMetrics, TopicCounters, Topics};
 pub use partitions::{DataDirsError, LastRun, LogDirReplica, NewestVersion, Partitions, ReplicaFaults};
 pub use replicas::{ReplicaEvents, Replicas};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use highwater_env::Env;
+use highwater_env::{Env, SystemClock, WallClock};
 use highwater_metadata::{
     BrokerState, ClusterImage, LeaderCopy, MirrorState, PartitionState, Record, TopicMirror, TopicState,
 };
@@ -55,6 +55,20 @@ pub async fn eventually(mut condition: impl FnMut() -> bool) {
         }
     })
     .await;
+}
+
+/// A wall clock that follows tokio's clock, so that records age while a test has paused that.
+struct TokioWallClock(i64, tokio::time::Instant);
+
+impl WallClock for TokioWallClock {
+    fn now_ms(&self) -> i64 {
+        self.0 + self.1.elapsed().as_millis() as i64
+    }
+}
+
+/// Returns the real environment, with a wall clock that follows tokio's clock.
+pub fn env() -> Env {
+    Env { clock: Arc::new(TokioWallClock(SystemClock.now_ms(), tokio::time::Instant::now())), ..Env::real() }
 }
 
 /// Returns the settings of broker `id`, with one data directory on a small disk.
@@ -108,7 +122,7 @@ impl TestReplicas {
     /// Opens the replicas on `disk`, and starts their tasks. Their first metadata is `image`.
     pub async fn start_with(disk: SimDisk, image: ClusterImage, settings: &BrokerSettings) -> Self {
         let (replicas, last_run, events) =
-            Replicas::open(settings, &Default::default(), None, &Env::real(), &disk.mount()).await.unwrap();
+            Replicas::open(settings, &Default::default(), None, &env(), &disk.mount()).await.unwrap();
         replicas.start_tasks(settings, ProducerLoad::default, drop);
         Self::new(replicas, last_run, events, disk, image).await
     }
@@ -126,8 +140,15 @@ impl TestReplicas {
         let version = Arc::clone(&confirmed_version);
         replicas.partitions.confirm_metadata_with(Box::new(move || Box::pin(std::future::ready(*version.lock()))));
         let this = Self { replicas, disk, image, last_run, proposals, following, confirmed_version, next_topic: 0x100 };
+        this.set_cluster_time(this.clock.own_time().get());
         this.apply().await;
         this
+    }
+
+    /// Sets the cluster's time, as a heartbeat does. It then follows tokio's clock.
+    pub fn set_cluster_time(&self, ms: i64) {
+        let stated = crate::StatedTime { earliest_ms: ms, latest_ms: ms, is_confirmed: false };
+        self.clock.cluster_time().set_from_heartbeat(Some(stated), ms);
     }
 
     /// Kills the broker's process. The page cache survives.

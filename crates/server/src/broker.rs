@@ -359,7 +359,8 @@ fn gateway(api: &BrokerApi, internal_port: u16) -> Gateway {
         errors: api.clients.clone(),
         auto_create: Arc::new(move |client, topic| broker.auto_create_topic(client, topic)),
     };
-    Gateway::new(bootstrap, control, api.config.gateway.clone(), api.env.clone(), api.ending.clone())
+    let env = Env { clock: Arc::new(api.clock.clone()), ..api.env.clone() };
+    Gateway::new(bootstrap, control, api.config.gateway.clone(), env, api.ending.clone())
         .join_traces(api.records.is_traced())
 }
 

@@ -10,6 +10,7 @@ use highwater_proto::internal::broker_message::Message as ToController;
 use highwater_proto::internal::controller_message::Message as FromController;
 use highwater_proto::internal::{BrokerMessage, ControllerMessage, MetadataDelta, Registered};
 use highwater_proto::{DeltaAssembler, request_error};
+use highwater_replica::StatedTime;
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, HostPort, MetadataVersion, RequestError};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -400,9 +401,14 @@ impl ControllerSession {
             },
             FromController::Heartbeat(ack) => {
                 shared.is_blamed.store(ack.isolated, Ordering::Relaxed);
-                if ack.cluster_time_ms > 0 {
-                    shared.config.cluster_time.set_from_heartbeat(ack.cluster_time_ms, shared.env.clock.now_ms());
-                }
+                let wall_ms = shared.env.clock.now_ms();
+                let stated = (ack.cluster_time_ms > 0).then_some(StatedTime {
+                    earliest_ms: ack.cluster_time_ms,
+                    // A controller of 0.7.0 states no later bound.
+                    latest_ms: if ack.cluster_time_latest_ms > 0 { ack.cluster_time_latest_ms } else { wall_ms },
+                    is_confirmed: ack.cluster_time_confirmed,
+                });
+                shared.config.cluster_time.set_from_heartbeat(stated, wall_ms);
                 if ack.controlled_shutdown_complete {
                     shared.status.send_if_modified(|status| !std::mem::replace(&mut status.shutdown_complete, true));
                 }

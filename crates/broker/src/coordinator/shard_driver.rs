@@ -335,8 +335,9 @@ impl<S: Shard> LoadedShard<S> {
     }
 
     fn now(&self) -> Now {
-        // Committed offsets and transactional ids expire by this time, so a clock that is ahead must not set it.
-        Now { elapsed: self.context.clock.now(), wall: self.context.clock.expiry_time() }
+        // Committed offsets and transactional ids are stamped with the later time, and expire by the earlier one.
+        let times = self.context.clock.wall_times();
+        Now::new(self.context.clock.now(), times.arrival).with_earliest(times.expiry)
     }
 
     /// Returns the time (as `Now::elapsed`) at which [`Self::run_timers`] is due.

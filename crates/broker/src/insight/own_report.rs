@@ -110,7 +110,6 @@ impl ReplicaSurvey {
         if let Some(held_up) = delays.led {
             sizes.led_bytes += delays.size_bytes;
             *sizes.led_records.get_or_insert(0) += held_up.records;
-            sizes.expired_timestamp = sizes.expired_timestamp.max(held_up.expired_timestamp);
             self.lagging.extend(held_up.lagging.into_iter().map(|follower| (tp, follower)));
             let transaction = held_up.oldest_transaction.filter(|oldest| oldest.held_records > 0);
             self.transactions.extend(transaction.map(|oldest| (tp, oldest)));
@@ -177,7 +176,7 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         limits: connection_limits(observer),
         producers: observer.replica_metrics.producers.load(std::sync::atomic::Ordering::Relaxed) as u64,
         producers_max: observer.config.producers_max as u64,
-        clock_offset_ms: observer.clock.timestamp().get().saturating_sub(cluster_time.get()),
+        clock_offset_ms: observer.clock.own_time().get().saturating_sub(cluster_time.get()),
         lacks_groups: false,
         tier,
     }

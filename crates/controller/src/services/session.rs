@@ -137,11 +137,14 @@ impl BrokerSession {
 
     fn heartbeat_response(&self) -> HeartbeatAck {
         let image = self.applied.image();
+        let time = self.clocks.stated_time(image.member_brokers().nth(1).is_none()).unwrap_or_default();
         HeartbeatAck {
             fenced: image.broker(self.broker).is_none_or(|broker| broker.fenced),
             isolated: *self.isolated_broker.borrow() == Some(self.broker),
             controlled_shutdown_complete: self.may_stop(&image),
-            cluster_time_ms: self.clocks.cluster_time_ms(),
+            cluster_time_ms: time.earliest_ms,
+            cluster_time_latest_ms: time.latest_ms,
+            cluster_time_confirmed: time.is_confirmed,
         }
     }
 

@@ -103,6 +103,13 @@ pub struct ReplicaFetchPartitionResult {
     /// that offset in 8 bytes (big-endian), and then a producer snapshot. May be empty.
     #[prost(bytes = "bytes", tag = "12")]
     pub deleted_batches: ::prost::bytes::Bytes,
+    /// No record in `records` has arrived in the cluster after this time, in milliseconds since 1970. Retention counts
+    /// from it. 0: not stated.
+    #[prost(int64, tag = "13")]
+    pub arrived_at_ms: i64,
+    /// The first record begins a segment of the leader's log.
+    #[prost(bool, tag = "14")]
+    pub begins_segment: bool,
 }
 /// Generated client implementations.
 pub mod replication_client {
@@ -824,12 +831,19 @@ pub struct HeartbeatAck {
     /// over.
     #[prost(bool, tag = "2")]
     pub controlled_shutdown_complete: bool,
-    /// The cluster's time in milliseconds since 1970: the median of all clocks. 0: not stated.
+    /// The cluster's time in milliseconds since 1970: the median of the brokers' clocks, or the earlier of the middle
+    /// two. 0: not stated, because only one of several brokers is connected.
     #[prost(int64, tag = "3")]
     pub cluster_time_ms: i64,
     /// Whether the broker is blamed for a broken link to another broker. Its leadership is being moved away.
     #[prost(bool, tag = "4")]
     pub isolated: bool,
+    /// The later of the middle two clocks. 0: not stated.
+    #[prost(int64, tag = "10")]
+    pub cluster_time_latest_ms: i64,
+    /// Whether the clocks of at least two brokers were counted.
+    #[prost(bool, tag = "11")]
+    pub cluster_time_confirmed: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterPartitionsRequest {

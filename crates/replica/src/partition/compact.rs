@@ -27,7 +27,9 @@ impl Partition {
 
     pub(crate) fn plan_compaction(&self, now: TimestampMs, keys_max: usize) -> CompactionPlan {
         let state = self.lock();
-        CompactionPlan { config: Arc::clone(&state.config), limits: state.compaction_limits(now, keys_max) }
+        let limits =
+            CompactionLimits { latest: self.context.clock.arrival_time(), ..state.compaction_limits(now, keys_max) };
+        CompactionPlan { config: Arc::clone(&state.config), limits }
     }
 
     /// See [`highwater_storage::Log::begin_compaction`]. Also returns the limits of the pass. The metadata must have
@@ -100,6 +102,12 @@ impl LockedState {
     }
 
     pub(super) fn compaction_limits(&self, now: TimestampMs, keys_max: usize) -> CompactionLimits {
-        CompactionLimits { high_watermark: self.high_watermark(), now, all_in_sync: self.are_all_in_sync(), keys_max }
+        CompactionLimits {
+            high_watermark: self.high_watermark(),
+            now,
+            latest: now,
+            all_in_sync: self.are_all_in_sync(),
+            keys_max,
+        }
     }
 }

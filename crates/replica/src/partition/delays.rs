@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use highwater_replication_core::Leader;
 use highwater_storage::{CorruptRange, Log};
-use highwater_types::{BrokerId, Offset, TimestampMs};
+use highwater_types::{BrokerId, Offset};
 
 use super::Partition;
 
@@ -26,8 +26,6 @@ pub struct ReplicaDelays {
 pub struct PartitionDelays {
     /// The number of offsets from the log start to the high watermark.
     pub records: u64,
-    /// The timestamp of the newest batch, if it had passed `retention.ms` when it arrived in the last 10 minutes.
-    pub expired_timestamp: Option<TimestampMs>,
     pub lagging: Vec<LaggingFollower>,
     pub oldest_transaction: Option<OldestTransaction>,
 }
@@ -57,7 +55,6 @@ impl Partition {
         let Some(log) = state.log.open() else { return ReplicaDelays::default() };
         let led = state.role.leader().map(|leader| PartitionDelays {
             records: leader.high_watermark().distance_from(state.log_start()),
-            expired_timestamp: state.expired_appends.recent(self.context.clock.timestamp()),
             lagging: self.lagging_followers(leader, log),
             oldest_transaction: log.oldest_open_transaction().filter(|_| !self.is_internal()).map(|first| {
                 OldestTransaction {

@@ -8,7 +8,7 @@ use highwater_record::Batch;
 use highwater_replication_core::{
     EpochEnd, FollowerEffect, FollowerFetch, FollowerReaction, LeaderError, LeaderResponse,
 };
-use highwater_storage::{LogError, ReadError, ReadPlan};
+use highwater_storage::{LogError, ReadError, ReadPlan, SegmentArrival};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 
@@ -35,6 +35,7 @@ pub struct ReplicaRead {
     pub records: ReadPlan,
     /// The records are in a file, and nobody waits for the follower to have them.
     pub can_wait: bool,
+    pub arrival: SegmentArrival,
 }
 
 /// The effect of a leader's response on the log.
@@ -90,8 +91,8 @@ impl Partition {
         })
     }
 
-    /// Reads the records for a fetch that [`on_replica_fetch`](Self::on_replica_fetch) has taken, up to the end of the
-    /// log. Returns up to `max_bytes`, or one larger batch if `at_least_one` is set.
+    /// Reads the records for a fetch that [`on_replica_fetch`](Self::on_replica_fetch) has taken, up to the end of their
+    /// segment, so that they have one time of arrival. Returns up to `max_bytes`, or one larger batch if `at_least_one` is set.
     pub(crate) fn replica_read(
         &self,
         fetch: &FollowerFetch,
@@ -102,7 +103,8 @@ impl Partition {
         // T25: a fetch that has waited is valid only in the leader epoch in which it was sent.
         let (leader, log) = state.as_leader(self.context.me, fetch.leader_epoch)?;
         let log_end = log.end_offset();
-        let records = match log.read(fetch.fetch_offset, log_end, max_bytes, at_least_one) {
+        let arrival = log.arrival_at(fetch.fetch_offset);
+        let records = match log.read(fetch.fetch_offset, log.segment_end(fetch.fetch_offset), max_bytes, at_least_one) {
             Ok(plan) => plan,
             Err(ReadError::Corrupt(range)) => return Err(PartitionError::Corrupt(range)),
             Err(error) => return Err(error.into()),
@@ -110,7 +112,12 @@ impl Partition {
         let can_wait = records.needs_io() && leader.can_copy_slowly(fetch.follower);
         let high_watermark = leader.high_watermark();
         let log_start = state.log_start();
-        Ok(ReplicaRead { high_watermark, log_start, log_end, records, can_wait })
+        Ok(ReplicaRead { high_watermark, log_start, log_end, records, can_wait, arrival })
+    }
+
+    /// Returns the arrival of the records from `offset` to the end of their segment.
+    pub(crate) fn arrival_at(&self, offset: Offset) -> SegmentArrival {
+        self.lock().log.open().map(|log| log.arrival_at(offset)).unwrap_or_default()
     }
 
     /// Reads the log in any role, whether its records are committed or not.
@@ -166,11 +173,24 @@ impl Partition {
         batches: &[Batch],
         deleted_batches: &[u8],
     ) -> Result<AppliedResponse, PartitionError> {
+        self.on_leader_records(response, batches, SegmentArrival::default(), deleted_batches)
+    }
+
+    /// Does the same as [`on_leader_response`](Self::on_leader_response). Retention counts from the stated `arrival`
+    /// of the batches, or else from now.
+    pub(crate) fn on_leader_records(
+        &self,
+        response: &LeaderResponse,
+        batches: &[Batch],
+        arrival: SegmentArrival,
+        deleted_batches: &[u8],
+    ) -> Result<AppliedResponse, PartitionError> {
         self.with_state(|state, wakeups| {
             let (Some(follower), Some(log)) = (state.role.follower_mut(), state.log.open_mut()) else {
                 return Err(state.not_leader_error(self.context.me, response.position.leader_epoch));
             };
             let needed_new_log = follower.needs_new_log();
+            let end_before = log.end_offset();
             let effects = if state.config.may_be_compacted() {
                 let lacks_records = batches.iter().any(|batch| batch.header().lacks_records());
                 follower.on_compacted_response(response, lacks_records, log_offsets(log), log.epochs())
@@ -193,8 +213,10 @@ impl Partition {
             if !batches.is_empty() && self.is_internal() {
                 state.role.set_copied_at(self.context.clock.now());
             }
-            let applied = state.apply_follower_effects(&effects, batches, &deleted_batches, wakeups)?;
-            if applied.appended {
+            let applied = state.apply_follower_effects(&effects, (batches, arrival), &deleted_batches, wakeups)?;
+            if let Some(log) = state.log.open_mut().filter(|_| applied.appended) {
+                let times = self.context.clock.wall_times();
+                log.note_arrival(end_before, arrival.arrived_at.or(times.confirmed_arrival()), times.own);
                 let bytes = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
                 self.context.metrics.replica_bytes_in.add(bytes);
             }
@@ -229,7 +251,8 @@ impl Partition {
                          deleting the log, and starting a new one at the leader's log start"
                     );
                 }
-                state.apply_follower_effects(&[FollowerEffect::RestartAt(offset)], &[], deleted_batches, wakeups)?;
+                let effects = [FollowerEffect::RestartAt(offset)];
+                state.apply_follower_effects(&effects, (&[], SegmentArrival::default()), deleted_batches, wakeups)?;
             }
             Ok(reaction)
         })
@@ -242,7 +265,7 @@ impl LockedState {
     fn apply_follower_effects(
         &mut self,
         effects: &[FollowerEffect],
-        batches: &[Batch],
+        (batches, arrival): (&[Batch], SegmentArrival),
         deleted_batches: &[u8],
         wakeups: &mut DeferredWakeups,
     ) -> Result<AppliedResponse, PartitionError> {
@@ -270,7 +293,8 @@ impl LockedState {
                 FollowerEffect::Append => {
                     applied.appended = true;
                     self.waiting.notify(PartitionChange::LOG_END, wakeups);
-                    log.append_follower(batches).map(|_| ()).map_err(PartitionError::from)
+                    let rolled = log.roll_with_leader(arrival).map_err(PartitionError::from);
+                    rolled.and_then(|()| log.append_follower(batches).map(drop).map_err(PartitionError::from))
                 }
                 FollowerEffect::AdvanceStart(offset) => {
                     start_moved = true;

@@ -21,17 +21,6 @@ pub(super) enum LeaderRecords<'a> {
     Mirrored(&'a [Batch]),
 }
 
-impl LeaderRecords<'_> {
-    /// Returns the first batch of a producer.
-    fn first(&self) -> Option<&Batch> {
-        match self {
-            Self::Owned(batches) => batches.first(),
-            Self::Borrowed(batches) => batches.first(),
-            Self::Marker(_) | Self::Mirrored(_) => None,
-        }
-    }
-}
-
 impl LockedState {
     /// Appends records to the log of a partition that this broker leads. Producers, coordinators, transaction
     /// markers and mirrors all append in this way.
@@ -86,8 +75,8 @@ impl LockedState {
         if acks == Acks::All {
             check_min_isr(leader)?;
         }
-        let timestamp = partition.context.clock.timestamp();
-        let first = records.first().map(|batch| batch.header().max_timestamp);
+        let times = partition.context.clock.wall_times();
+        let timestamp = times.timestamp;
         let end_before = log.end_offset();
         let appended = match records {
             LeaderRecords::Owned(batches) => log.append_leader_owned(batches, epoch, timestamp_type, timestamp),
@@ -99,10 +88,8 @@ impl LockedState {
         if appended.is_err() && log.end_offset() == end_before {
             return appended;
         }
+        log.note_arrival(end_before, times.confirmed_arrival(), times.own);
         let effects = leader.on_append(log.end_offset(), partition.context.clock.now());
-        if let Some(first) = first {
-            self.expired_appends.note(&self.config, first, timestamp);
-        }
         self.waiting.notify(PartitionChange::LOG_END, wakeups);
         if self.must_sync() {
             wakeups.request_flush();

@@ -23,7 +23,6 @@ mod deferred_wakeups;
 mod delays;
 mod describe;
 mod error;
-mod expired_appends;
 mod fetch;
 mod fetch_waiters;
 mod files;
@@ -99,7 +98,6 @@ use crate::clock::Clock;
 use crate::metrics::{ReplicaMetrics, TopicCounters};
 use crate::tiering::{TierProposals, Tiering};
 use deferred_wakeups::DeferredWakeups;
-use expired_appends::ExpiredAppends;
 use idle::IdleProducers;
 use invariants::StateGuard;
 use local_log::LocalLog;
@@ -189,7 +187,6 @@ struct LockedState {
     written_markers: marker::WrittenMarkers,
     rejected_batches: RejectedBatches,
     idle_producers: IdleProducers,
-    expired_appends: ExpiredAppends,
     /// `None`: the topic is not tiered.
     tier: Option<Box<tier::ReplicaTier>>,
     snapshot: snapshot::SnapshotState,
@@ -249,7 +246,6 @@ impl Partition {
                 written_markers: marker::WrittenMarkers::default(),
                 rejected_batches: RejectedBatches::default(),
                 idle_producers: IdleProducers::default(),
-                expired_appends: ExpiredAppends::default(),
                 tier: None,
                 snapshot: snapshot::SnapshotState::default(),
                 mirror: None,

@@ -20,9 +20,13 @@ pub(crate) struct RetentionPlan {
 impl Partition {
     /// Starts a new segment if the current one is old enough. Returns `None` if no segment has expired.
     pub(crate) fn plan_retention(&self, now: TimestampMs) -> Option<RetentionPlan> {
+        let arrival = self.context.clock.wall_times().confirmed_arrival();
         self.with_state(|state, wakeups| {
             let deletable_below = state.deletable_below(self);
             let log = state.log.open_mut()?;
+            if let Some(arrival) = arrival {
+                log.review_arrivals(arrival);
+            }
             let expired = log.roll_if_due(now).and_then(|_| match deletable_below {
                 Some(below) => log.expired_segments(now, below),
                 None => Ok(Vec::new()),

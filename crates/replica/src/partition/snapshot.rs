@@ -178,7 +178,9 @@ impl Partition {
             let mut result =
                 if end < start { log.restart_at(start, &[]) } else { log.truncate_to(end) }.map_err(Into::into);
             if result.is_ok() && !batches.is_empty() {
+                let (from, times) = (log.end_offset(), self.context.clock.wall_times());
                 result = log.append_follower(batches).map(drop).map_err(|error| self.append_rejected(error));
+                log.note_arrival(from, times.confirmed_arrival(), times.own);
             }
             if log.is_failed() {
                 wakeups.report_unusable();

@@ -319,7 +319,8 @@ impl Fetcher {
             }
         };
         let response = wire::response_from_wire(&result, &batches);
-        match following.partition.on_leader_response(&response, &batches, &result.deleted_batches) {
+        let arrival = wire::arrival_from_wire(&result);
+        match following.partition.on_leader_records(&response, &batches, arrival, &result.deleted_batches) {
             Ok(applied) if result.completes_fetch => {
                 if applied.appended || applied.truncated {
                     following.disk_full = false;

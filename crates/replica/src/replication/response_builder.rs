@@ -4,7 +4,8 @@ use bytes::Bytes;
 use highwater_proto::internal::ReplicaFetchPartitionResult;
 use highwater_proto::vectored::VectoredMessage;
 use highwater_replication_core::FollowerFetch;
-use highwater_types::{Offset, TopicPartition};
+use highwater_storage::SegmentArrival;
+use highwater_types::{Offset, TimestampMs, TopicPartition};
 
 use super::wire::{self, PARTITIONS_FIELD, RECORDS_FIELD};
 
@@ -60,12 +61,15 @@ impl ResponseBuilder {
         tp: TopicPartition,
         fetch: &FollowerFetch,
         positions: (Offset, Offset),
+        arrival: SegmentArrival,
         records: &[Bytes],
     ) {
         self.record_bytes += records.iter().map(Bytes::len).sum::<usize>();
         let head = ReplicaFetchPartitionResult {
             high_watermark: positions.0.get(),
             log_start_offset: positions.1.get(),
+            arrived_at_ms: arrival.arrived_at.map_or(0, TimestampMs::get),
+            begins_segment: arrival.begins_segment,
             ..wire::result_head(tp, fetch)
         };
         self.add(&head, records);

@@ -488,7 +488,7 @@ impl ReplicaFetchSession {
         };
         entry.on_responded(positions, pieces);
         let fetch = entry.fetch;
-        response.add_records(read.tp, &fetch, positions, pieces);
+        response.add_records(read.tp, &fetch, positions, entry.partition.arrival_at(fetch.fetch_offset), pieces);
     }
 
     /// Adds records of a ready partition, or starts to read them from a file. Returns false if they do not fit.
@@ -512,7 +512,7 @@ impl ReplicaFetchSession {
         match read.records {
             ReadPlan::Cached(pieces) => {
                 entry.on_responded(positions, &pieces);
-                response.add_records(tp, &fetch, positions, &pieces);
+                response.add_records(tp, &fetch, positions, read.arrival, &pieces);
             }
             ReadPlan::Empty if read.log_end > fetch.fetch_offset => return false,
             ReadPlan::Empty => entry.response = ResponseState::Waiting,

@@ -4,7 +4,8 @@ use highwater_proto::internal::{ReplicaFetchPartition, ReplicaFetchPartitionResu
 use highwater_proto::{PartitionKey, ProtocolError, topic_id_bytes, v1};
 use highwater_record::Batch;
 use highwater_replication_core::{EpochEnd, FetchPosition, FollowerFetch, LeaderError, LeaderResponse};
-use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, RequestError, TopicPartition};
+use highwater_storage::SegmentArrival;
+use highwater_types::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, RequestError, TimestampMs, TopicPartition};
 
 /// Field numbers of `ReplicaFetchResponse.partitions` and `ReplicaFetchPartitionResult.records`.
 pub(super) const PARTITIONS_FIELD: u32 = 1;
@@ -81,6 +82,11 @@ pub(super) fn response_from_wire(result: &ReplicaFetchPartitionResult, batches: 
             .map(|end| EpochEnd { epoch: LeaderEpoch::new(end.leader_epoch), end: Offset::new(end.end_offset) }),
         records: records.map(|(first, last)| (first.header().base_offset, last.header().next_offset())),
     }
+}
+
+pub(super) fn arrival_from_wire(result: &ReplicaFetchPartitionResult) -> SegmentArrival {
+    let arrived_at = (result.arrived_at_ms > 0).then(|| TimestampMs::new(result.arrived_at_ms));
+    SegmentArrival { arrived_at, begins_segment: result.begins_segment }
 }
 
 pub(super) fn error_from_wire(result: &ReplicaFetchPartitionResult, error: &RequestError) -> LeaderError {

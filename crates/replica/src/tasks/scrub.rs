@@ -254,8 +254,6 @@ mod tests {
         let settings = BrokerSettings { scrub_interval_ms: 10_000, ..settings(ME) };
         let mut test =
             TestReplicas::start_with(highwater_storage::sim::SimDisk::new(1), three_brokers(), &settings).await;
-        // The cluster's time follows tokio's clock, and the wall clock does not.
-        test.clock.cluster_time().set_from_heartbeat(0, 0);
         let tp = partition_of(test.create_topic(1, &[ME], &[("retention.ms", "-1")]).await, 0);
         test.append(tp, Acks::All, None, batch(&["a"])).await.unwrap();
         let has_full_pass = || test.partitions.scrub_age(&test.partition(tp).dir()) < Duration::from_secs(15);

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use highwater_env::Env;
 use highwater_metadata::{
     BackupChange, ClusterConfigs, ClusterImage, CommandResponse, NodeCommand, PartitionState, Record, TierState, decide,
 };
@@ -52,7 +51,7 @@ impl Tiered {
     }
 
     async fn with_disk(disk: SimDisk, bucket: SimulatedBucket, image: ClusterImage, tier: TierSettings) -> Self {
-        let env = Env::real();
+        let env = crate::testing::env();
         let settings = settings(ME);
         let tiering = Some(Tiering::new(Arc::new(bucket.clone()), tier, env.entropy.clone()));
         let (replicas, last_run, mut events) =
@@ -398,6 +397,24 @@ async fn a_paused_tier_is_read_until_it_expires_and_then_the_log_expires() {
     tiered.configure(&[("remote.log.copy.disable", "false")]).await;
     tiered.commit_until(|tiered| tiered.status().local_start.get() == 3).await;
     assert_eq!((tiered.find(OffsetAt::Earliest).await, tiered.fetch(2, -1).await.unwrap()), (Some(2), 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_expires_by_the_arrival_of_its_records_and_not_by_their_timestamps_or_its_upload() {
+    const DAY_MS: i64 = 24 * 3_600_000;
+    let mut tiered = Tiered::start().await;
+    let now = tiered.replicas.clock.timestamp().get();
+    tiered.configure(&[("remote.log.copy.disable", "true")]).await;
+    tiered.replicas.set_cluster_time(now - 3 * DAY_MS);
+    tiered.append(batch_at(&["a"], 5)).await;
+    tiered.replicas.set_cluster_time(now);
+    tiered.configure(&[("remote.log.copy.disable", "false")]).await;
+    tiered.commit_until(|tiered| tiered.status().local_start.get() == 1).await;
+    tiered.configure(&[("retention.ms", &(4 * DAY_MS).to_string())]).await;
+    tiered.settle().await;
+    assert_eq!(tiered.status().start.get(), 0);
+    tiered.configure(&[("retention.ms", &(2 * DAY_MS).to_string())]).await;
+    tiered.commit_until(|tiered| tiered.status().start.get() == 1).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -110,6 +110,7 @@ impl TierTask {
             uploaded_at: self.replicas.clock.cluster_timestamp(),
         };
         let mut writer = ObjectWriter::begin(Arc::clone(&self.tiering.bucket), object, previous)?;
+        writer.set_arrival(self.partition.arrival_before(plan.end));
         if plan.from < plan.view.state.end() {
             writer.mark_as_replacement();
         }

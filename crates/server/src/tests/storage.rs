@@ -561,14 +561,16 @@ async fn a_wrong_clock_deletes_nothing_that_is_young_by_the_cluster_s_time() {
     let young = partition_of(test.create_topic(1, &[ME], &configs).await, 0);
     let old = partition_of(test.create_topic(1, &[ME], &configs).await, 0);
     let wall = test.clock.timestamp().get();
-    test.clock.cluster_time().set_from_heartbeat(wall - 30 * DAY_MS, wall);
-    test.produce_to(young, Acks::All, batch_at(&["a"], wall - 30 * DAY_MS)).await;
+    test.set_cluster_time(wall - 32 * DAY_MS);
     test.produce_to(old, Acks::All, batch_at(&["b"], wall - 32 * DAY_MS)).await;
+    test.set_cluster_time(wall - 31 * DAY_MS - DAY_MS / 2);
+    test.produce_to(young, Acks::All, batch_at(&["a"], wall - 31 * DAY_MS - DAY_MS / 2)).await;
+    test.set_cluster_time(wall - 31 * DAY_MS + DAY_MS / 4);
     let start = |tp| test.partition(tp).describe().unwrap().log_start.get();
     // Retention checks partitions in the order of their topic ids, so it has checked `young` before `old`.
     eventually(|| start(old) == 1).await;
     assert_eq!(start(young), 0);
-    test.clock.cluster_time().set_from_heartbeat(wall, wall);
+    test.set_cluster_time(wall);
     eventually(|| start(young) == 1).await;
 }
 

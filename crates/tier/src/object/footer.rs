@@ -35,6 +35,9 @@ pub(crate) struct Fields {
     pub earlier: Vec<Run>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replacement: bool,
+    /// When the last record arrived in the cluster. Snapshots and the objects of 0.7.0 do not state it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrived_at: Option<TimestampMs>,
 }
 
 /// The footer of an object. Its CRC is checked, and its fields fit together.
@@ -198,13 +201,14 @@ impl Footer {
 
     /// Returns the entry for this object in the lists of later ones.
     pub(crate) fn run(&self) -> Run {
-        let Fields { blocks, uploaded_before, uploaded_at, .. } = &self.fields;
+        let Fields { blocks, uploaded_before, uploaded_at, arrived_at, .. } = &self.fields;
         let greatest = blocks.iter().map(|block| block.max_timestamp).max().unwrap_or(TimestampMs::NONE);
+        let stamped_at = if greatest.get() < 0 { *uploaded_at } else { greatest.min(*uploaded_at) };
         Run {
             last: self.object(),
             level: 0,
             max_timestamp: greatest,
-            written_at: if greatest.get() < 0 { *uploaded_at } else { greatest.min(*uploaded_at) },
+            written_at: stamped_at.max(arrived_at.unwrap_or(stamped_at)),
             uploaded_bytes: uploaded_before + blocks.iter().map(|block| block.batch_bytes).sum::<u64>(),
         }
     }

@@ -23,7 +23,8 @@ pub(crate) struct Run {
     /// 0 for a single object.
     pub level: u8,
     pub max_timestamp: TimestampMs,
-    /// The greatest timestamp, or the time of the upload if that timestamp was missing or lay in the future.
+    /// The later of the last record's arrival and the greatest timestamp. The time of the upload stands in for a
+    /// timestamp that was missing or lay in the future.
     pub written_at: TimestampMs,
     /// The bytes of batches that the partition has ever uploaded, up to the end of the run.
     pub uploaded_bytes: u64,

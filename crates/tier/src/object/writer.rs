@@ -90,6 +90,7 @@ impl ObjectWriter {
             uploaded_at,
             earlier: earlier.unwrap_or_default(),
             is_replacement: false,
+            arrived_at: None,
         };
         Ok(Self { fields, parts })
     }
@@ -97,6 +98,12 @@ impl ObjectWriter {
     /// Notes in the footer that the tier has had these records in other objects: see [`Footer::is_replacement`].
     pub fn mark_as_replacement(&mut self) {
         self.fields.is_replacement = true;
+    }
+
+    /// Notes in the footer when the object's last record arrived in the cluster. Retention counts from then at the
+    /// earliest.
+    pub fn set_arrival(&mut self, arrived_at: TimestampMs) {
+        self.fields.arrived_at = Some(arrived_at);
     }
 
     /// Returns the offset at which the next batch must begin.

@@ -6,7 +6,7 @@ use highwater_settings::TierSettings;
 use highwater_storage::{Log, ReadPlan};
 use highwater_tier::Aborted;
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{Offset, TopicConfig};
+use highwater_types::{Offset, TimestampMs, TopicConfig};
 
 use super::{TierHandle, TierView, continues};
 use crate::partition::PartitionError;
@@ -105,6 +105,13 @@ impl TierHandle {
             last_offset: aborted.last_offset,
         });
         Ok((plan, aborted.collect()))
+    }
+
+    /// Returns a time by which all records before `end` had arrived.
+    pub(crate) fn arrival_before(&self, end: Offset) -> TimestampMs {
+        let now = self.partition.context.clock.arrival_time();
+        let arrived_at = self.partition.lock().log.open().and_then(|log| log.arrival_at(end.plus(-1)).arrived_at);
+        arrived_at.map_or(now, |arrived_at| arrived_at.min(now))
     }
 
     /// Returns the producers' states for an object that ends at `end`. Fails if the leadership has ended, because the

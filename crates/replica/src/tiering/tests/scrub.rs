@@ -48,8 +48,7 @@ impl Tiered {
     async fn restart_scrubbing(self, settings: TierSettings) -> Self {
         let now = self.replicas.clock.cluster_timestamp().get();
         let this = self.restart_with(settings).await;
-        // The cluster's time follows tokio's clock, and the wall clock does not.
-        this.replicas.clock.cluster_time().set_from_heartbeat(now, now);
+        this.replicas.set_cluster_time(now);
         this
     }
 

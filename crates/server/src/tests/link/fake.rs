@@ -263,6 +263,8 @@ fn on_heartbeat(
         fenced: !image.is_unfenced(broker),
         controlled_shutdown_complete: heartbeat.wants_shutdown && image.controlled_shutdown_is_complete(broker),
         cluster_time_ms: heartbeat.time_ms,
+        cluster_time_latest_ms: heartbeat.time_ms,
+        cluster_time_confirmed: false,
         isolated: false,
     }
 }
