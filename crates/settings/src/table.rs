@@ -123,7 +123,7 @@ settings! {
         default_partitions: u32 = 1, allowed 1..;
 
         /// Default replication factor of a new topic. 0: 3, capped at the number of brokers if the only controller is
-        /// also a broker.
+        /// also a broker. The balancer adds replicas to such a topic when brokers join.
         default_replication_factor: u32 = 0;
 
         /// Maximum number of partitions in the cluster, excluding internal topics. Each partition is counted once,
@@ -240,7 +240,8 @@ settings! {
         shutdown_timeout_ms: u64 = 10_000, allowed 1..;
 
         /// Replication factor of __consumer_offsets and __transaction_state, which are created on first use, once there
-        /// are enough brokers. 0: 3, capped at the number of brokers if the only controller is also a broker.
+        /// are enough brokers. 0: 3, capped at the number of brokers if the only controller is also a broker. The
+        /// balancer adds replicas when brokers join, up to 3 and to the lowest value of all brokers.
         // With fewer brokers, a client that connects early would fix the topics at too few replicas.
         internal_topics_replication_factor: u32 = 0;
 
