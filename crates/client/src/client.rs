@@ -236,7 +236,7 @@ impl ClientBuilder {
     /// Sets the user as whom the client authenticates. Without it, the client is the user of its TLS certificate, or
     /// nobody in particular.
     ///
-    /// The client sends the password with every call. Brokers accept that only over TLS, or from the same machine.
+    /// The client sends the password with every call. So without TLS it connects only to brokers on this machine.
     #[must_use]
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.user = Some((name.into(), password.into()));
@@ -248,7 +248,7 @@ impl ClientBuilder {
     ///
     /// The client calls it for each request and each stream that it opens, so the function should return immediately.
     /// Tokens end: the function has to return a new one before that. If it fails, the client sends the last token
-    /// again. Brokers accept tokens only over TLS, or from the same machine.
+    /// again. Without TLS, it connects only to brokers on this machine.
     #[must_use]
     pub fn token(mut self, source: impl Fn() -> io::Result<String> + Send + Sync + 'static) -> Self {
         self.token = Some(Arc::new(source));
@@ -312,6 +312,10 @@ impl ClientBuilder {
                 let net = highwater_tls::TlsNet::client(env.net, tls);
                 Env { net: Arc::new(net.map_err(|error| ConnectError::TlsFiles { reason: error.to_string() })?), ..env }
             }
+            None => env,
+        };
+        let env = match login {
+            Some(_) => Env { net: highwater_env::for_secrets(env.net, "use TLS"), ..env },
             None => env,
         };
         let (image, mut changes) = watch::channel(Arc::new(ClusterMetadata::default()));

@@ -16,6 +16,7 @@ mod first_bytes;
 mod forward_writes;
 mod frame_scanner;
 mod log_limiter;
+mod loopback_only;
 mod net;
 mod newest_connections;
 mod pacer;
@@ -33,6 +34,7 @@ pub use fair_slots::{FairSlots, Slot};
 pub use first_bytes::{ClientProtocol, FIRST_BYTES, reject_http1};
 pub use frame_scanner::{FrameHeader, FrameScanner};
 pub use log_limiter::{KeyedLogLimiter, LogLimiter};
+pub use loopback_only::for_secrets;
 pub use net::{
     BoxedIo, CertificateNames, Io, Listener, ListenerRole, NODE_AGENT, Net, Peer, TcpNet, channel, foreign_channel,
     incoming, node_channel, watched_channel,

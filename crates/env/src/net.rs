@@ -1,7 +1,7 @@
 //! The network below gRPC: listening for connections and opening them.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
@@ -179,6 +179,11 @@ pub trait Net: Send + Sync + 'static {
     async fn bind(&self, role: ListenerRole<'_>, host: &str, port: u16) -> io::Result<Box<dyn Listener>>;
     async fn connect(&self, host: &str, port: u16) -> io::Result<BoxedIo>;
 
+    /// Returns whether all connections that this network opens are encrypted.
+    fn encrypts(&self) -> bool {
+        false
+    }
+
     /// Returns the validity periods of the certificates and CAs that new connections use. Empty without TLS.
     fn certificates(&self) -> Vec<CertificateValidity> {
         Vec::new()
@@ -218,12 +223,15 @@ impl Net for TcpNet {
         Ok(Box::new(TcpListener(listener, port)))
     }
     async fn connect(&self, host: &str, port: u16) -> io::Result<BoxedIo> {
-        let addresses = tokio::net::lookup_host((host, port)).await;
-        let addresses: Vec<_> = addresses.map_err(|error| unknown_host(host, &error))?.collect();
-        let stream = tokio::net::TcpStream::connect(&*addresses).await?;
+        let stream = tokio::net::TcpStream::connect(&*look_up(host, port).await?).await?;
         stream.set_nodelay(true)?;
         Ok(BoxedIo::new(stream))
     }
+}
+
+pub(crate) async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let addresses = tokio::net::lookup_host((host, port)).await;
+    Ok(addresses.map_err(|error| unknown_host(host, &error))?.collect())
 }
 
 /// Adds the host's name to the system's error, which does not contain it.

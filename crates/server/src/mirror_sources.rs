@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use highwater_env::{Net, TcpNet};
+use highwater_env::{Net, TcpNet, for_secrets};
 use highwater_kafka_client::{Sasl, SaslMechanism};
 use highwater_mirror::{SourceDirectory, SourceSettings};
 use highwater_tls::{CertificateFiles, ClientTls, TlsNet};
@@ -36,6 +36,9 @@ struct SaslSection {
     user: String,
     password: Option<String>,
     password_file: Option<PathBuf>,
+    /// Allows PLAIN without TLS to another machine.
+    #[serde(default)]
+    allow_plaintext: bool,
 }
 
 /// The settings of a source, with the contents of all files from which they were made.
@@ -92,7 +95,8 @@ fn load(path: &Path, known: Option<Loaded>) -> Result<Loaded, String> {
         contents.push(content.clone());
         Ok::<_, String>(Some((file, content)))
     };
-    let sasl = sasl.map(|SaslSection { mechanism, user, password, password_file }| {
+    let allows_plaintext = sasl.as_ref().is_some_and(|sasl| sasl.allow_plaintext);
+    let sasl = sasl.map(|SaslSection { mechanism, user, password, password_file, .. }| {
         let password = match (password, resolve(password_file)?) {
             (Some(password), None) => password,
             (None, Some((_, content))) => String::from_utf8_lossy(&content).trim_end_matches(['\r', '\n']).to_owned(),
@@ -119,14 +123,13 @@ fn load(path: &Path, known: Option<Loaded>) -> Result<Loaded, String> {
     if bootstrap.is_empty() {
         return Err("bootstrap needs at least one address, such as \"kafka-1:9092\"".to_owned());
     }
-    if tls.is_none() && sasl.as_ref().is_some_and(|sasl| sasl.mechanism == SaslMechanism::Plain) {
-        let file = path.display();
-        tracing::warn!(%file, "the mirror sends its password unencrypted: add the section [tls], or use SCRAM");
-    }
-    let net: Arc<dyn Net> = match tls {
+    let mut net: Arc<dyn Net> = match tls {
         Some(tls) => Arc::new(TlsNet::client(Arc::new(TcpNet), tls).map_err(|error| error.to_string())?),
         None => Arc::new(TcpNet),
     };
+    if !allows_plaintext && sasl.as_ref().is_some_and(|sasl| sasl.mechanism == SaslMechanism::Plain) {
+        net = for_secrets(net, "add the section [tls], use SCRAM, or set allow_plaintext = true in [sasl]");
+    }
     Ok((contents, Arc::new(SourceSettings { bootstrap, sasl, net })))
 }
 
@@ -148,6 +151,25 @@ mod tests {
         assert!(Arc::ptr_eq(&first, &files.settings("old").await.unwrap()));
         write("password", "two");
         assert_eq!(files.settings("old").await.unwrap().sasl.as_ref().unwrap().password, "two");
+    }
+
+    #[tokio::test]
+    async fn plain_without_tls_stays_on_this_machine_unless_the_file_allows_more() {
+        // A connection to the unspecified address reaches this machine, although that is not a loopback address.
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let directory = tempfile::tempdir().unwrap();
+        let files = SourceFiles::new(Some(directory.path().to_owned()));
+        for (text, host, connects) in [
+            (WITH_SASL.to_owned(), "localhost", true),
+            (WITH_SASL.to_owned(), "0.0.0.0", false),
+            (format!("{WITH_SASL}allow_plaintext = true\n"), "0.0.0.0", true),
+            (WITH_SASL.replace("PLAIN", "SCRAM-SHA-512"), "0.0.0.0", true),
+        ] {
+            std::fs::write(directory.path().join("old.toml"), format!("{text}password = 'one'")).unwrap();
+            let error = files.settings("old").await.unwrap().net.connect(host, port).await.err();
+            assert_eq!(error.is_none(), connects, "{text} {host}: {error:?}");
+        }
     }
 
     #[tokio::test]

@@ -170,6 +170,11 @@ impl Net for TlsNet {
         }
     }
 
+    fn encrypts(&self) -> bool {
+        // A node can have a mode in which it connects without TLS.
+        matches!(self.process, Process::Client(_) | Process::Web(_))
+    }
+
     fn certificates(&self) -> Vec<CertificateValidity> {
         match &self.process {
             Process::Server(credentials) => credentials.current().certificates.clone(),

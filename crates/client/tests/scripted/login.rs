@@ -1,5 +1,6 @@
 //! Clients that authenticate, and the passwords of users.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use crate::producer::{quick, record};
 use highwater_client::{
     Client, ConnectError, ConsumeError, ConsumerConfig, ErrorCode, Offset, Outcome, ScramMechanism, StartAt,
 };
+use highwater_env::{BoxedIo, Env, Listener, ListenerRole, Net, TcpNet};
 use highwater_proto::{scram_credential, scram_mechanism};
 
 /// Starts a broker with a topic "t". It serves only "alice" with the password "secret".
@@ -33,6 +35,41 @@ async fn every_call_and_stream_carries_the_login() {
     assert_eq!(soon(consumer.poll(Duration::from_secs(10))).await.unwrap().len(), 1);
     soon(client.admin().describe_cluster()).await.unwrap();
     soon(client.admin().list_groups()).await.unwrap();
+}
+
+/// A network in which every host is this machine.
+struct AnyHost {
+    encrypts: bool,
+}
+
+#[async_trait::async_trait]
+impl Net for AnyHost {
+    async fn bind(&self, role: ListenerRole<'_>, host: &str, port: u16) -> io::Result<Box<dyn Listener>> {
+        TcpNet.bind(role, host, port).await
+    }
+
+    async fn connect(&self, _host: &str, port: u16) -> io::Result<BoxedIo> {
+        TcpNet.connect("127.0.0.1", port).await
+    }
+
+    fn encrypts(&self) -> bool {
+        self.encrypts
+    }
+}
+
+#[tokio::test]
+async fn a_password_or_a_token_goes_to_another_machine_only_with_encryption() {
+    let fake = cluster().await;
+    let remote = |encrypts| {
+        let env = Env { net: Arc::new(AnyHost { encrypts }), ..Env::real() };
+        let builder = Client::builder().env(env).bootstrap([fake.bootstrap().replace("127.0.0.1", "192.0.2.1")]);
+        builder.connect_timeout(Duration::from_secs(3600))
+    };
+    for builder in [remote(false).user("alice", "secret"), remote(false).token(|| Ok("a.b.c".to_owned()))] {
+        let Err(ConnectError::Tls { reason }) = soon(builder.build()).await else { panic!("the secret was sent") };
+        assert!(reason.contains("must not be sent to 192.0.2.1"), "{reason}");
+    }
+    soon(remote(true).user("alice", "secret").build()).await.unwrap();
 }
 
 #[tokio::test]
