@@ -208,7 +208,7 @@ def clusters(options, directory):
     """Starts a source with ACLs, which a fence needs, and the cluster that mirrors it."""
     source = Cluster(options.binary.resolve(), directory / "source", 1, ["controller.default_replication_factor=1"])
     target = Cluster(options.binary.resolve(), directory / "target", 3, ["controller.auto_balance=false", *options.set])
-    source.brokers[1].configure("security", super_users=["User:admin"], allow_everyone_if_no_acl=True)
+    source.brokers[1].configure("security", super_users=["User:admin"], allow_everyone_if_no_acl=True, insecure=True)
     sources = target.directory / "sources"
     sources.mkdir()
     (sources / "source.toml").write_text(f'bootstrap = ["{source.kafka}"]\n')

@@ -53,7 +53,7 @@ def start_with_acls(cluster):
     A fence would not stop a super user.
     """
     for broker in cluster.brokers.values():
-        broker.configure("security", super_users=["User:admin"], allow_everyone_if_no_acl=True)
+        broker.configure("security", super_users=["User:admin"], allow_everyone_if_no_acl=True, insecure=True)
     cluster.start()
     allow(cluster, "ANONYMOUS", "all --cluster", "all --topic * --group * --transactional-id *")
 

@@ -1,13 +1,13 @@
 //! Checks settings before a server starts with them: each by itself, as the table says, and those that depend on each
 //! other.
 
+mod exposure;
+
 use std::path::Path;
 
 use highwater_broker::{DEFAULT_LISTENER, NODES_LISTENER};
 use highwater_schema::RegistryUrl;
-use highwater_settings::{
-    ClientAuthMode, ClusterTls, Config, ConsoleAddress, SETTINGS, SecuritySettings, TierSettings,
-};
+use highwater_settings::{ClientAuthMode, Config, ConsoleAddress, SETTINGS, SecuritySettings, TierSettings};
 use highwater_tier::BucketUrl;
 use highwater_types::HostPort;
 
@@ -113,16 +113,7 @@ fn check_security(config: &Config, mistakes: &mut Vec<SettingMistake>) {
         }
     }
     if !it.insecure {
-        let open: Vec<String> =
-            open_listeners(config).into_iter().filter(|at| !at.is_loopback()).map(|at| at.to_string()).collect();
-        if !open.is_empty() {
-            let what = format!(
-                "must be true to listen on {} without TLS: anyone who can reach that address can read and change \
-                 everything. To use TLS, create certificates with `highwater certificates`",
-                open.join(", ")
-            );
-            wrong("security.insecure", what);
-        }
+        mistakes.extend(exposure::check(config));
     }
 }
 
@@ -190,24 +181,6 @@ fn check_metrics_access(config: &Config, mistakes: &mut Vec<SettingMistake>) {
          certificates --metrics-token` creates a token), or listen on 127.0.0.1, or set security.insecure = true"
     );
     mistakes.push(("node.metrics_listen", what));
-}
-
-/// Returns the addresses on which this node accepts connections without TLS. While a cluster moves to TLS, that
-/// includes those for other nodes.
-fn open_listeners(config: &Config) -> Vec<HostPort> {
-    let it = &config.security;
-    let mut open = Vec::new();
-    if it.cluster_ca.is_none() || it.cluster_tls != ClusterTls::Require {
-        open.extend(config.node.roles.controller().then(|| config.controller.listen.clone()));
-        open.extend(config.node.roles.broker().then(|| config.broker.internal_listen()));
-    }
-    if config.node.roles.broker() {
-        let default = (DEFAULT_LISTENER.to_owned(), config.broker.listen.clone());
-        let listeners = config.kafka.listeners.0.iter().cloned().chain([default]);
-        open.extend(listeners.filter(|(name, _)| !it.protocols.get(name).is_encrypted()).map(|(_, at)| at));
-        open.extend(config.console_listen().filter(|_| !config.console_protocol().is_encrypted()));
-    }
-    open
 }
 
 /// Returns whether two listeners can't coexist: they have the same port, and the same host, or one of them

@@ -1,6 +1,6 @@
 //! Tests of the checks of a configuration.
 
-use highwater_settings::{ListenerProtocols, Listeners, Roles, SettingValue, Voters};
+use highwater_settings::{ClusterTls, ListenerProtocols, Listeners, Roles, SettingValue, Voters};
 
 use super::*;
 
@@ -53,6 +53,7 @@ fn a_node_is_open_to_other_machines_only_with_tls_or_if_that_is_wanted() {
         c.security.certificate_key = Some("node.key".into());
         c.security.cluster_ca = Some("ca.pem".into());
         c.security.protocols = ListenerProtocols::from_text("DEFAULT:SASL_SSL").unwrap();
+        c.security.super_users = vec!["User:admin".parse().unwrap()];
     };
     assert!(on("10.0.0.1", encrypt_all).is_empty());
     let accept_both = |c: &mut Config| {
@@ -63,6 +64,47 @@ fn a_node_is_open_to_other_machines_only_with_tls_or_if_that_is_wanted() {
         c.security.protocols = ListenerProtocols::from_text("DEFAULT:SASL_SSL").unwrap();
     };
     assert_eq!(on("10.0.0.1", accept_both), ["security.insecure"], "other nodes can still connect without TLS");
+}
+
+/// Returns the settings with mistakes, for words such as `broker.listen=10.0.0.1:9092`.
+fn mistakes_with(words: &str) -> Vec<&'static str> {
+    let mut config = Config::default();
+    for (name, value) in words.split_whitespace().map(|word| word.split_once('=').unwrap()) {
+        let setting = SETTINGS.iter().find(|setting| setting.name == name).unwrap();
+        setting.set(&mut config, &highwater_settings::RawValue::Text(value.to_owned())).unwrap();
+    }
+    check(&config).into_iter().map(|(setting, _)| setting).collect()
+}
+
+const NODE_TLS: &str = "security.certificate=a.pem security.certificate_key=a.key security.cluster_ca=ca.pem";
+
+#[test]
+fn a_listener_for_other_machines_needs_access_control() {
+    for listener in [
+        "broker.listen=10.0.0.1:9092 security.protocols=DEFAULT:SSL",
+        "broker.listen=10.0.0.1:9092 security.protocols=DEFAULT:SASL_SSL",
+        "kafka.listeners=A://10.0.0.1:9094 security.protocols=A:SSL",
+        "node.console_listen=10.0.0.1:8092 security.protocols=DEFAULT:SSL",
+    ] {
+        let with = |more| mistakes_with(&format!("{NODE_TLS} security.client_ca=clients.pem {listener} {more}"));
+        assert_eq!(with(""), ["security.super_users"], "{listener}");
+        assert!(with("security.super_users=User:admin").is_empty(), "{listener}");
+        assert!(with("security.insecure=true").is_empty(), "{listener}");
+    }
+    assert!(mistakes_with(&format!("{NODE_TLS} node.roles=controller controller.listen=10.0.0.1:9093")).is_empty());
+}
+
+#[test]
+fn access_control_needs_tls_between_nodes_also_on_loopback() {
+    let with = |more: &str| mistakes_with(&format!("security.super_users=User:admin {more}"));
+    assert_eq!(with(""), ["security.cluster_ca"]);
+    assert_eq!(with(&format!("{NODE_TLS} security.cluster_tls=prefer")), ["security.cluster_tls"]);
+    assert!(with(NODE_TLS).is_empty() && with("security.insecure=true").is_empty());
+    assert!(with("security.super_users=User:ANONYMOUS").is_empty(), "every local client is a super user anyway");
+    assert!(with("security.super_users=User:ANONYMOUS node.roles=controller").is_empty());
+    assert_eq!(with("node.roles=controller"), ["security.cluster_ca"]);
+    let passwords_only = "security.super_users=User:ANONYMOUS security.protocols=DEFAULT:SASL_PLAINTEXT";
+    assert_eq!(with(passwords_only), ["security.cluster_ca"]);
 }
 
 #[test]
