@@ -37,3 +37,22 @@ async fn a_user_gets_a_share_of_the_partitions_and_a_super_user_the_rest() {
     assert!(error.to_string().contains("User:alice has created 15 partitions"), "{error}");
     admin.create_topic(NewTopic::new("second", 5, 1)).await.unwrap_or_else(|error| panic!("{error}"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_user_of_a_name_inherits_no_permission() {
+    let secure = |config: LocalClusterConfig| {
+        LocalClusterConfig { controllers: 1, brokers: 2, ..config }
+            .setting("security.super_users", "\"User:ANONYMOUS\"")
+    };
+    let fixture = Fixture::with(secure, |topic| topic).await;
+    let at = fixture.cluster.bootstrap();
+    for user in ["alice", "bob"] {
+        succeeds(&at, &format!("user create {user}"), "correct-horse\n");
+        succeeds(&at, &format!("acl create --allow User:{user} --operation read --topic salaries"), "");
+    }
+    succeeds(&at, "user delete alice", "");
+    let acls = succeeds(&at, "acl list", "");
+    assert!(!acls.contains("alice") && acls.contains("bob"), "{acls}");
+    succeeds(&at, "user delete bob --keep-acls", "");
+    assert_eq!(succeeds(&at, "acl list", ""), acls);
+}

@@ -316,7 +316,12 @@ impl Admin for AdminService {
 
     async fn alter_users(&self, request: Request<AlterUsersRequest>) -> RpcResult<AlterUsersResponse> {
         let caller = caller_of(&request);
-        let changes = access_wire::credential_changes(request.into_inner().changes).map_err(status_from_error)?;
+        let AlterUsersRequest { changes, delete_acls } = request.into_inner();
+        let changes = access_wire::credential_changes(changes).map_err(status_from_error)?;
+        if delete_acls {
+            let changes: Vec<_> = changes.iter().map(|(change, _)| change.clone()).collect();
+            self.requests.delete_acls_of_deleted_users(&caller, &changes).await.map_err(status_from_error)?;
+        }
         respond(self.requests.alter_credentials_unless_unchanged(&caller, changes).await, |()| AlterUsersResponse {})
     }
 

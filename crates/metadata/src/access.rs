@@ -2,8 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_security::{Acl, ScramCredential, ScramMechanism};
+use highwater_security::{
+    Acl, Permission, Principal, SCRAM_ITERATIONS_DEFAULT, SCRAM_SALT_BYTES, ScramCredential, ScramMechanism,
+};
 use serde::{Deserialize, Serialize};
+
+use crate::command::CredentialChange;
 
 /// The most ACLs of a cluster. Each broker has all of them in memory, and each change is sent to all brokers.
 pub const ACLS_MAX: usize = 100_000;
@@ -29,6 +33,55 @@ impl Access {
 
     pub fn credential(&self, user: &str, mechanism: ScramMechanism) -> Option<&ScramCredential> {
         self.credentials.get(user)?.get(&mechanism)
+    }
+
+    /// Returns whether the credentials of `user` stand for one password, as those from Highwater's own tools do.
+    ///
+    /// Such credentials are recognized by their salts and iterations. Kafka's Java client and librdkafka make salts of
+    /// other lengths, so their users can have a password for each mechanism.
+    pub(crate) fn has_one_password(&self, user: &str) -> bool {
+        ScramMechanism::VALUES.iter().all(|mechanism| {
+            self.credential(user, *mechanism).is_some_and(|credential| {
+                credential.salt.len() == SCRAM_SALT_BYTES && credential.iterations == SCRAM_ITERATIONS_DEFAULT
+            })
+        })
+    }
+
+    /// Returns the Allow ACLs of the users that `changes` delete, which would otherwise pass to the next user of that
+    /// name.
+    ///
+    /// Leaves out ACLs without which everybody would get access: the last ones of a resource if
+    /// `allows_everyone_if_no_acl`, and the last ones of the cluster unless `has_super_users`.
+    pub fn acls_of_deleted_users(
+        &self,
+        changes: &[CredentialChange],
+        has_super_users: bool,
+        allows_everyone_if_no_acl: bool,
+    ) -> Vec<&Acl> {
+        let removals = changes.iter().filter(|change| change.credential.is_none());
+        let removals: BTreeSet<_> = removals.map(|change| (&change.user, change.mechanism)).collect();
+        let is_deleted = |user: &&String| {
+            let stored = self.credentials.get(*user);
+            stored.is_some_and(|stored| stored.keys().all(|mechanism| removals.contains(&(*user, *mechanism))))
+        };
+        let mut deleted: BTreeSet<&String> = removals.iter().map(|(user, _)| *user).filter(is_deleted).collect();
+        for change in changes.iter().filter(|change| change.credential.is_some()) {
+            deleted.remove(&change.user);
+        }
+        let principals: BTreeSet<Principal> = deleted.into_iter().map(|user| Principal::user(user)).collect();
+        let (mut gone, kept): (Vec<&Acl>, Vec<&Acl>) = self
+            .acls
+            .iter()
+            .partition(|acl| acl.permission == Permission::Allow && principals.contains(&acl.principal));
+        if kept.is_empty() && !has_super_users {
+            gone.clear();
+        }
+        if allows_everyone_if_no_acl {
+            let guarded: BTreeSet<_> =
+                kept.iter().map(|acl| (acl.resource_type, acl.pattern_type, &acl.name)).collect();
+            gone.retain(|acl| guarded.contains(&(acl.resource_type, acl.pattern_type, &acl.name)));
+        }
+        gone
     }
 
     /// Returns the secret from which the responses to unknown users follow.

@@ -313,6 +313,22 @@ impl AclFilter {
         permission: None,
     };
 
+    /// Returns the filter that finds only `acl`.
+    pub fn exactly(acl: &Acl) -> Self {
+        Self {
+            resource_type: Some(acl.resource_type),
+            name: Some(acl.name.clone()),
+            pattern_type: match acl.pattern_type {
+                PatternType::Literal => PatternFilter::Literal,
+                PatternType::Prefixed => PatternFilter::Prefixed,
+            },
+            principal: Some(acl.principal.clone()),
+            host: Some(acl.host.clone()),
+            operation: Some(acl.operation),
+            permission: Some(acl.permission),
+        }
+    }
+
     pub fn matches(&self, acl: &Acl) -> bool {
         fn fits<T: PartialEq>(asked: Option<&T>, found: &T) -> bool {
             asked.is_none_or(|asked| asked == found)

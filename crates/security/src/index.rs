@@ -95,6 +95,11 @@ impl AclIndex {
         index
     }
 
+    /// Returns whether everybody may access a resource that no ACL covers.
+    pub fn allows_everyone_if_no_acl(&self) -> bool {
+        self.all.is_some()
+    }
+
     /// Returns whether `principal` may do `operation` with the resource `name`. If the host is not known, only ACLs for
     /// all hosts apply.
     pub fn allows(

@@ -20,6 +20,7 @@ mod partition_quota;
 mod queues;
 mod reassignment;
 mod transactions;
+mod users;
 
 use std::sync::Arc;
 

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use highwater_client::{Admin, ErrorCode, UserDescription};
+use highwater_client::{AclFilter, Admin, ErrorCode, Permission, Principal, UserDescription};
 use serde::Serialize;
 
 use crate::args::{ConfirmArgs, ConnectArgs, block_on, parse_password_user, parse_user_name};
 use crate::failure::{Failure, Outcome};
-use crate::output::{OutputArgs, format_table, join_or_dash, print_line};
+use crate::output::{OutputArgs, format_table, join_or_dash, print_line, print_message};
 use crate::prompt;
 
 /// Manage users and passwords.
@@ -94,21 +94,24 @@ struct SetPassword {
     connect: ConnectArgs,
 }
 
-/// Delete a user. The user's ACLs are kept, and apply again if the user is recreated.
+/// Delete a user's password and the ACLs that allow it something.
 ///
 /// Connections and streams that use the user's password are closed. A certificate or a token with the same name stays
-/// valid.
+/// valid, but loses these permissions. Deny ACLs are kept.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   highwater user delete alice
-  highwater acl delete --principal User:alice   # also removes her permissions")]
+  highwater user delete billing --keep-acls   # it has moved to a certificate")]
 struct Delete {
     /// User name.
     name: String,
     /// Succeed if the user does not exist.
     #[arg(long)]
     if_exists: bool,
+    /// Delete only the password. The ACLs then also apply to the next user with this name.
+    #[arg(long)]
+    keep_acls: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
@@ -199,9 +202,12 @@ impl SetPassword {
 
 impl Delete {
     async fn run(self) -> Outcome {
-        self.confirm.ask(&self.connect, &format!("This deletes user {} and its password.", self.name))?;
         let name = &self.name;
-        match self.connect.connect().await?.admin().delete_user(name).await {
+        let what = if self.keep_acls { "password" } else { "password and permissions" };
+        self.confirm.ask(&self.connect, &format!("This deletes user {name} and its {what}."))?;
+        let admin = self.connect.connect().await?.admin();
+        let deleted = if self.keep_acls { admin.delete_password(name).await } else { admin.delete_user(name).await };
+        match deleted {
             Err(error) if self.if_exists && error.code == ErrorCode::UnknownUser => {
                 print_line(format!("user {name} does not exist"))
             }
@@ -214,7 +220,20 @@ impl Delete {
                 })
             }
             Err(error) => Err(error.into()),
-            Ok(()) => print_line(format!("user {name} deleted")),
+            Ok(()) => {
+                warn_of_remaining_acls(&admin, name).await;
+                print_line(format!("user {name} deleted"))
+            }
         }
+    }
+}
+
+/// Names the permissions that the next user `name` would get.
+async fn warn_of_remaining_acls(admin: &Admin, name: &str) {
+    let filter =
+        AclFilter { principal: Some(Principal::user(name)), permission: Some(Permission::Allow), ..AclFilter::ALL };
+    // This fails without access control, and for a user who has deleted itself.
+    for acl in admin.describe_acls(&filter).await.unwrap_or_default() {
+        print_message(format!("note: this ACL is kept, and applies to the next user with this name: {acl}"));
     }
 }

@@ -119,7 +119,7 @@ impl Admin {
             change
         };
         let changes = ScramMechanism::VALUES.iter().map(change).collect();
-        let request = v1::AlterUsersRequest { changes };
+        let request = v1::AlterUsersRequest { changes, delete_acls: false };
         let send = |channel| {
             let request = request.clone();
             async move { admin_client(channel).alter_users(request).await }
@@ -127,15 +127,24 @@ impl Admin {
         self.call_repeatable(&what, send).await.map(drop)
     }
 
-    /// Deletes a user: nobody can authenticate with this name and its password any more. The user's ACLs stay. Fails
-    /// with [`ErrorCode::UnknownUser`] if there is no such user.
+    /// Deletes a user's password and Allow ACLs, so that the next user of this name inherits no permission. An ACL
+    /// stays if everybody would get access without it. Fails with [`ErrorCode::UnknownUser`] if there is no such user.
     pub async fn delete_user(&self, user: &str) -> Result<(), AdminError> {
+        self.delete_credentials(user, true).await
+    }
+
+    /// Like [`Self::delete_user`], but keeps the ACLs, for a user who goes on with a certificate or a token.
+    pub async fn delete_password(&self, user: &str) -> Result<(), AdminError> {
+        self.delete_credentials(user, false).await
+    }
+
+    async fn delete_credentials(&self, user: &str, delete_acls: bool) -> Result<(), AdminError> {
         let what = format!("delete user {user:?}");
         let known = self.describe_users().await?.into_iter().find(|known| known.name == user);
         let unknown = || AdminError::new(&what, ErrorCode::UnknownUser, format!("unknown user {user:?}"));
         let mechanisms = known.ok_or_else(unknown)?.mechanisms;
         let changes = mechanisms.into_iter().map(|mechanism| credential_change(user, mechanism, None)).collect();
-        let request = v1::AlterUsersRequest { changes };
+        let request = v1::AlterUsersRequest { changes, delete_acls };
         let send = |channel| {
             let request = request.clone();
             async move { admin_client(channel).alter_users(request).await }

@@ -121,7 +121,8 @@ impl Change for DeleteUser {
         Ok(Preview::new(Tab::Access, format!("Delete user {}?", self.user), "Delete user", "/users")
             .body(html! {
                 p {
-                    "The user has " (count(acls, "ACL")) ". ACLs are kept, and apply to a new user with this name."
+                    "The user has " (count(acls, "ACL")) ". Those that allow something are deleted too, "
+                    "also for a certificate or a token with this name."
                 }
             })
             .destructive("Clients with this user's password are disconnected, and can't authenticate again.")
@@ -130,7 +131,9 @@ impl Change for DeleteUser {
     }
 
     async fn apply(self, context: &PageContext) -> Result<Applied, Problem> {
-        context.api().admin.alter_credentials(&context.caller, self.removals(context)?).await?;
+        let removals = self.removals(context)?;
+        context.api().admin.delete_acls_of_deleted_users(&context.caller, &removals).await?;
+        context.api().admin.alter_credentials(&context.caller, removals).await?;
         Ok(Applied(Done::UserDeleted, "/users".to_owned()))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use highwater_security::{Acl, AclFilter, Principal};
+use highwater_security::{Acl, AclFilter, Principal, ScramMechanism};
 
 use super::Decision;
 use crate::access::ACLS_MAX;
@@ -53,6 +53,9 @@ pub(super) fn delete_acls(
 }
 
 /// Sets and removes credentials of users. Either all changes apply, or none. `seed` must be random.
+///
+/// Kafka's tools name one mechanism. If the user has one password for all mechanisms, the other credential is removed,
+/// so that the old password stops working.
 pub(super) fn alter_credentials(
     image: &ClusterImage,
     changes: &[CredentialChange],
@@ -78,6 +81,14 @@ pub(super) fn alter_credentials(
         }
     }
     let chosen = image.access.login_secret.is_none().then(|| Record::LoginSecretChosen { secret: mix(seed) });
-    let changes = changes.iter().map(|change| Record::CredentialChanged(change.clone()));
+    let mut outdated = Vec::new();
+    for change in changes.iter().filter(|change| image.access.has_one_password(&change.user)) {
+        if change.credential.as_ref() != image.access.credential(&change.user, change.mechanism) {
+            let others = ScramMechanism::VALUES.iter().filter(|other| seen.insert((&change.user, **other)));
+            let removal = |&mechanism| CredentialChange { user: change.user.clone(), mechanism, credential: None };
+            outdated.extend(others.map(removal));
+        }
+    }
+    let changes = changes.iter().cloned().chain(outdated).map(Record::CredentialChanged);
     Ok(Decision::new(chosen.into_iter().chain(changes).collect(), CommandResponse::Done))
 }

@@ -3,7 +3,8 @@
 use highwater_metadata::{ACLS_MAX, AdminCommand, CommandError, CommandResponse, CredentialChange, decide};
 use highwater_security::ScramMechanism::{self, Sha256, Sha512};
 use highwater_security::{
-    Acl, AclFilter, Operation, PatternType, Permission, Principal, ResourceType, ScramCredential,
+    Acl, AclFilter, Operation, PatternType, Permission, Principal, ResourceType, SCRAM_ITERATIONS_DEFAULT,
+    SCRAM_SALT_BYTES, ScramCredential,
 };
 
 use crate::cluster::Cluster;
@@ -132,4 +133,46 @@ fn a_user_goes_with_the_last_credential_and_the_secret_for_logins_stays() {
     cluster.run(&alter_users(&[("alice", Sha512, false)])).unwrap();
     assert!(cluster.image.access.credentials.is_empty());
     assert_eq!(cluster.image.access.login_secret(), secret);
+}
+
+/// Sets a credential of alice with the iterations of Highwater's own tools, or removes it.
+fn change_alice(mechanism: ScramMechanism, salt: Option<&[u8]>) -> CredentialChange {
+    let credential =
+        |salt| ScramCredential::from_salted_password(mechanism, b"password", salt, SCRAM_ITERATIONS_DEFAULT);
+    CredentialChange { user: "alice".to_owned(), mechanism, credential: salt.map(credential) }
+}
+
+#[test]
+fn a_change_of_one_mechanism_ends_a_password_that_was_set_for_both() {
+    let mechanisms_after = |first_salt: &[u8], changes: &[(ScramMechanism, Option<&[u8]>)]| {
+        let mut cluster = Cluster::new(1);
+        let both = vec![change_alice(Sha256, Some(first_salt)), change_alice(Sha512, Some(first_salt))];
+        cluster.run(&AdminCommand::AlterCredentials { changes: both }).unwrap();
+        for (mechanism, salt) in changes {
+            cluster.run(&AdminCommand::AlterCredentials { changes: vec![change_alice(*mechanism, *salt)] }).unwrap();
+        }
+        cluster.image.access.credentials.values().flat_map(|stored| stored.keys().copied()).collect::<Vec<_>>()
+    };
+    let (ours, kafkas): (&[u8], &[u8]) = (&[1; SCRAM_SALT_BYTES], &[2; 26]);
+    assert_eq!(mechanisms_after(ours, &[(Sha512, Some(kafkas))]), [Sha512]);
+    assert_eq!(mechanisms_after(ours, &[(Sha512, None)]), []);
+    assert_eq!(mechanisms_after(ours, &[(Sha512, Some(kafkas)), (Sha256, Some(kafkas))]), [Sha256, Sha512]);
+    assert_eq!(mechanisms_after(ours, &[(Sha512, Some(ours))]), [Sha256, Sha512], "nothing has changed");
+    assert_eq!(mechanisms_after(kafkas, &[(Sha512, None)]), [Sha256], "Kafka's tools keep mechanisms apart");
+}
+
+#[test]
+fn a_deleted_user_loses_its_permissions_unless_that_gives_them_to_everybody() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(&alter_users(&[("alice", Sha256, true), ("alice", Sha512, true)])).unwrap();
+    let [own, shared] = ["own", "shared"].map(|topic| acl("alice", Operation::Read, topic));
+    cluster.run(&create(&[own.clone(), shared.clone()])).unwrap();
+    let deletion = [change_alice(Sha256, None), change_alice(Sha512, None)];
+    assert!(cluster.image.access.acls_of_deleted_users(&deletion, false, false).is_empty(), "access control would end");
+    let denial = Acl { permission: Permission::Deny, ..acl("alice", Operation::Read, "secret") };
+    cluster.run(&create(&[denial, acl("bob", Operation::Read, "shared")])).unwrap();
+    let access = &cluster.image.access;
+    assert_eq!(access.acls_of_deleted_users(&deletion, true, false), [&own, &shared]);
+    assert_eq!(access.acls_of_deleted_users(&deletion, true, true), [&shared]);
+    assert!(access.acls_of_deleted_users(&deletion[..1], true, false).is_empty(), "a credential is left");
 }

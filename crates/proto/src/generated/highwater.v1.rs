@@ -2609,6 +2609,10 @@ pub struct AlterUsersRequest {
     /// At most one for each user and mechanism.
     #[prost(message, repeated, tag = "1")]
     pub changes: ::prost::alloc::vec::Vec<CredentialChange>,
+    /// Whether to first delete the Allow ACLs of the users whose credentials are all removed. An ACL stays if everybody
+    /// would get access without it, as with `security.allow_everyone_if_no_acl`.
+    #[prost(bool, tag = "2")]
+    pub delete_acls: bool,
 }
 /// A change of the credential that a user has for one mechanism.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
