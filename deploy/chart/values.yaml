@@ -121,6 +121,8 @@ secrets:
   admin: ""
   # RELEASE-metrics, with the token that Prometheus sends.
   metrics: ""
+  # RELEASE-users, in which a hook lists the users and ACLs that it has created.
+  users: ""
 
 # A Service for each broker, for clients outside of Kubernetes. {id} stands for the id of the broker.
 external:
@@ -154,7 +156,7 @@ monitoring:
 topics: []
 
 # Users to create, with the password in a Secret of yours. Each entry of acls has options of `highwater acl create`,
-# without quotes: no shell reads them.
+# without quotes: no shell reads them. A user or an ACL that you remove from this list is deleted.
 #   - name: billing
 #     passwordSecret: {name: billing, key: password}
 #     acls: ["--consumer --topic orders --group billing"]

@@ -107,6 +107,17 @@ class Chart(unittest.TestCase):
         for container in [container for pod in pods for container in pod["initContainers"] + pod["containers"]]:
             self.assertEqual(highwater(*container["args"], "--help").returncode, 0, container["args"])
 
+    def test_a_hook_learns_of_all_users_and_acls_also_if_none_are_left(self):
+        def arguments(objects):
+            return next(it for it in pod_of(objects, "Job", "hw-setup")["initContainers"] if it["name"] == "users")[
+                "args"
+            ]
+
+        command = ["kubernetes", "users", "hw-users"]
+        named = ["--keep=billing", "--acl=--allow=User:billing --producer --topic orders"]
+        self.assertEqual([arguments(objects) for objects in RENDERED[:2]], [command, command + named])
+        self.assertIn("hw-users", RENDERED[0]["Role", "hw-hooks"]["rules"][1]["resourceNames"])
+
     def test_wrong_values_are_rejected_with_a_reason(self):
         for values, reason in [
             ({"broker": {"replicas": 4}}, "broker"),

@@ -34,6 +34,7 @@
     {{- $secrets = append $secrets $secret }}
     {{- $secretSteps = append $secretSteps (dict "name" $secret "args" $args) }}
   {{- end }}
+  {{- $secrets = append $secrets "users" }}
 {{- end }}
 
 {{- $annotations := dict "helm.sh/hook" (print $before "," $after) "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
@@ -66,17 +67,19 @@
 {{ include "highwater.hook" (list $ "-secrets" $before 3 .) }}
 {{- end }}
 ---
-# Waits for the pods, unregisters the brokers that have left, and creates users, ACLs and topics.
+# Waits for the pods, unregisters the brokers that have left, updates users and ACLs, and creates topics.
 {{- $steps := list (dict "name" "after-scaling" "args" (concat (list "kubernetes" "after-scaling") $sets)) }}
 {{- if $hasTls }}
+  {{- $usersArgs := list "kubernetes" "users" (include "highwater.secret" (list . "users")) }}
+  {{- range $user := .Values.users }}
+    {{- $usersArgs = append $usersArgs (print "--keep=" .name) }}
+    {{- range .acls }}{{ $usersArgs = append $usersArgs (print "--acl=--allow=User:" $user.name " " .) }}{{ end }}
+  {{- end }}
+  {{- $steps = append $steps (dict "name" "users" "args" $usersArgs) }}
   {{- $admin := dict "name" "admin" "passwordSecret" (dict "name" (include "highwater.secret" (list . "admin"))) }}
   {{- range $number, $user := prepend .Values.users $admin }}
     {{- $args := list "user" "set-password" .name "--create" "--new-password-file=/user/password" }}
     {{- $steps = append $steps (dict "name" (print "user-" $number) "args" $args "passwordSecret" .passwordSecret) }}
-    {{- range $aclNumber, $options := .acls }}
-      {{- $args := concat (list "acl" "create" (print "--allow=User:" $user.name)) (splitList " " $options | compact) }}
-      {{- $steps = append $steps (dict "name" (printf "user-%d-acl-%d" $number $aclNumber) "args" $args) }}
-    {{- end }}
   {{- end }}
 {{- end }}
 {{- range $number, $topic := .Values.topics }}

@@ -4,7 +4,7 @@ mod rules;
 
 use std::collections::BTreeSet;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use highwater_client::{Acl, AclFilter, PatternFilter, Principal};
 
 use self::rules::{RuleArgs, Shortcuts};
@@ -110,6 +110,22 @@ impl Create {
     }
 }
 
+/// Returns the ACLs that `acl create` makes of these options, which are separated by spaces.
+pub(super) fn parse_acls(options: &str) -> Result<Vec<Acl>, String> {
+    #[derive(Parser)]
+    #[command(no_binary_name = true)]
+    struct Options {
+        #[command(flatten)]
+        rules: RuleArgs,
+        #[command(flatten)]
+        shortcuts: Shortcuts,
+    }
+
+    let first_line = |error: clap::Error| error.to_string().lines().take(1).collect::<String>();
+    let Options { rules, shortcuts } = Options::try_parse_from(options.split_whitespace()).map_err(first_line)?;
+    rules.to_acls(shortcuts)
+}
+
 impl List {
     async fn run(self) -> Outcome {
         let filters = self.rules.to_filters(&self.principal, PatternFilter::Match);
@@ -163,7 +179,6 @@ fn describe(done: &str, acls: &[Acl]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
     use highwater_broker::access::allowing_command;
     use highwater_client::{CLUSTER_NAME, PatternType, Permission, ResourceType};
 

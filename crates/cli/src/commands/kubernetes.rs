@@ -4,6 +4,7 @@
 mod api;
 mod scaling;
 mod secrets;
+mod users;
 
 use std::path::PathBuf;
 
@@ -16,7 +17,7 @@ use crate::output::print_line;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
-/// Steps that the Helm chart runs in pods: certificates, passwords, scaling and racks.
+/// Steps that the Helm chart runs in pods: certificates, passwords, users, scaling and racks.
 ///
 /// They call the Kubernetes API with the service account of their pod, and work in its namespace.
 #[derive(Debug, Args)]
@@ -29,6 +30,7 @@ pub struct Kubernetes {
 enum KubernetesCommand {
     Certificate(secrets::Certificate),
     Token(secrets::Token),
+    Users(users::Users),
     BeforeScaling(scaling::BeforeScaling),
     AfterScaling(scaling::AfterScaling),
     Rack(Rack),
@@ -53,6 +55,7 @@ impl Kubernetes {
         match self.command {
             KubernetesCommand::Certificate(command) => block_on(command.run(&api)),
             KubernetesCommand::Token(command) => block_on(command.run(&api)),
+            KubernetesCommand::Users(command) => block_on(command.run(&api)),
             KubernetesCommand::BeforeScaling(command) => block_on(command.run(&api)),
             KubernetesCommand::AfterScaling(command) => block_on(command.run(&api)),
             KubernetesCommand::Rack(command) => block_on(command.run(&api)),
