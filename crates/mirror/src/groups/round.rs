@@ -127,9 +127,8 @@ impl RunningMirror {
             memory.unmatched = self.patterns().unmatched(metadata.topics.keys(), &image);
             memory.topics_listed = current.map(|mirror| (Instant::now(), Arc::clone(mirror)));
         }
-        let (mut groups, errors) = self.source.groups(&metadata).await;
+        let (mut groups, errors) = self.source.groups(&metadata, &self.patterns()).await;
         problems.extend(errors.into_iter().map(String::from));
-        groups.retain(|group| self.patterns().has_group(group.id.as_str()));
         if !groups.is_empty() {
             problems.extend(self.broker.coordinators.create_groups_topic().await.err().map(|error| error.message));
         }

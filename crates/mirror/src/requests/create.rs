@@ -227,9 +227,8 @@ impl<'a> Survey<'a> {
     }
 
     async fn look_at_groups(&mut self, topics: &[&str]) -> Result<(), SourceError> {
-        let (mut groups, errors) = self.source.groups(self.metadata).await;
+        let (groups, errors) = self.source.groups(self.metadata, self.patterns).await;
         errors.into_iter().next().map_or(Ok(()), Err)?;
-        groups.retain(|group| self.patterns.has_group(group.id.as_str()));
         let (groups, offsets): (Vec<_>, Vec<_>) = self.source.offsets_of(groups, usize::MAX).await.into_iter().unzip();
         let offsets = self.successes(offsets);
         for (group, offsets) in groups.iter().zip(&offsets) {

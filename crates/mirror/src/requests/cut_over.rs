@@ -155,6 +155,14 @@ async fn check_progress(
     Ok(())
 }
 
+/// Returns whether a broker with this host belongs to Amazon MSK. Kafka's protocol does not tell whether that cluster
+/// accepts IAM identities.
+fn is_amazon_msk(host: &str) -> bool {
+    let host = host.to_ascii_lowercase();
+    let labels: Vec<&str> = host.split('.').collect();
+    labels.windows(3).any(|labels| matches!(labels, ["kafka" | "kafka-serverless", _region, "amazonaws"]))
+}
+
 /// Returns for each topic whether the cut-over creates a fence.
 async fn plan_fence(
     mirror: &RunningMirror,
@@ -165,6 +173,13 @@ async fn plan_fence(
         return Ok(topics.iter().map(|topic| (topic.id, false)).collect());
     }
     let advice = "make sure that all its producers have stopped, and use --no-fence";
+    let brokers = mirror.source.metadata(Some(&[])).await?.brokers;
+    if brokers.iter().any(|broker| is_amazon_msk(&broker.address.host)) {
+        return Err(RequestError::invalid(format!(
+            "the source is Amazon MSK, where no ACL stops an IAM identity, so it can't be fenced: deny \
+             kafka-cluster:WriteData in the IAM policies and Write to User:* in an ACL, or {advice}"
+        )));
+    }
     let acls = mirror
         .source
         .acls()
@@ -191,4 +206,17 @@ async fn plan_fence(
         Ok((topic.id, true))
     };
     topics.iter().map(plan).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn amazon_msk_is_told_from_kafka_on_ec2() {
+        assert!(is_amazon_msk("b-1.orders.abc123.c2.kafka.eu-west-1.amazonaws.com"));
+        assert!(is_amazon_msk("b-1.orders.abc123.c2.kafka.cn-north-1.amazonaws.com.cn"));
+        assert!(!is_amazon_msk("ec2-192-0-2-1.eu-west-1.compute.amazonaws.com"));
+        assert!(!is_amazon_msk("kafka.example.org"));
+    }
 }

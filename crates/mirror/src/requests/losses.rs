@@ -116,9 +116,8 @@ impl RunningMirror {
             omissions
                 .extend((!unsupported.is_empty()).then(|| Omission::Configs { topic: topic.to_string(), unsupported }));
         }
-        let (mut groups, errors) = self.source.groups(&metadata).await;
+        let (groups, errors) = self.source.groups(&metadata, &self.patterns()).await;
         errors.into_iter().next().map_or(Ok(()), Err)?;
-        groups.retain(|group| self.patterns().has_group(group.id.as_str()));
         let unmatched = self.patterns().unmatched(metadata.topics.keys(), &image);
         for (group, offsets) in self.source.offsets_of(groups, usize::MAX).await {
             omissions.extend(unmatched.needed_by(&group.id, &offsets?, |name| names.binary_search(&name).is_ok()));

@@ -9,11 +9,13 @@ use highwater_kafka_client::{CoordinatorType, ErrorKind, Metadata, text};
 use highwater_types::{GroupId, Offset, PUBLISHER_PREFIX, PartitionId};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
 use kafka_protocol::messages::{ApiKey, DescribeShareGroupOffsetsRequest, ListGroupsRequest, OffsetFetchRequest};
 
-use super::{Source, SourceError};
+use super::{Source, SourceError, quoted};
+use crate::patterns::Patterns;
 
 /// The last version of OffsetFetch that is about one group. It is the first that can ask for stable offsets (KIP-447).
 const OFFSET_FETCH_VERSION: i16 = 7;
@@ -47,6 +49,24 @@ pub(crate) struct SourceOffset {
 }
 
 impl SourceGroup {
+    /// Fails if the source allows an id that this cluster does not.
+    fn listed(group: &ListedGroup, coordinator: i32) -> Result<Self, SourceError> {
+        let id = GroupId::new(group.group_id.as_str()).map_err(|error| {
+            SourceError::new(format!(
+                "the offsets of group {} can't be copied: {error}; delete it at the source, or leave it out with \
+                 --groups",
+                quoted(group.group_id.as_str())
+            ))
+        })?;
+        Ok(Self {
+            id,
+            coordinator,
+            is_queue: group.protocol_type.as_str() == "share",
+            has_members: !["Empty", "Dead"].iter().any(|state| group.group_state.eq_ignore_ascii_case(state)),
+            is_streams_group: group.protocol_type.as_str() == "streams",
+        })
+    }
+
     /// Describes a group that its coordinator does not list.
     pub fn unlisted(id: GroupId, coordinator: i32) -> Self {
         Self { id, coordinator, is_queue: false, has_members: false, is_streams_group: false }
@@ -77,34 +97,36 @@ fn batched_offsets(group: &OffsetFetchResponseGroup) -> Result<Vec<SourceOffset>
     offsets.filter_map(Result::transpose).collect()
 }
 
+/// Joins the lists of the coordinators. Returns the groups that match, and why others may be missing.
+fn matching_groups(
+    lists: impl Iterator<Item = (i32, Result<Vec<ListedGroup>, SourceError>)>,
+    matches: impl Fn(&str) -> bool,
+) -> (Vec<SourceGroup>, Vec<SourceError>) {
+    let (mut groups, mut errors) = (Vec::new(), Vec::new());
+    for (coordinator, list) in lists {
+        let list = list.map_err(|error| errors.push(error)).unwrap_or_default();
+        for group in list.iter().filter(|group| matches(group.group_id.as_str())) {
+            SourceGroup::listed(group, coordinator).map_or_else(|error| errors.push(error), |group| groups.push(group));
+        }
+    }
+    (groups, errors)
+}
+
 impl Source {
     /// Lists the groups that a broker coordinates. DescribeGroups would call a running KIP-848 group dead.
     ///
     /// The groups in which a Highwater keeps the positions of its publishers are left out. After a fail-over they would
     /// claim records as stored that are lost.
-    async fn groups_of(&self, coordinator: i32) -> Result<Vec<SourceGroup>, SourceError> {
+    async fn groups_of(&self, coordinator: i32) -> Result<Vec<ListedGroup>, SourceError> {
         let response = self.call(Some(coordinator), |_| ListGroupsRequest::default()).await?;
         SourceError::check(ApiKey::ListGroups, format!("broker {coordinator}"), response.error_code)?;
-        let listed = response.groups.iter().filter(|group| !group.group_id.starts_with(PUBLISHER_PREFIX));
-        let groups = listed.filter_map(|group| {
-            Some(SourceGroup {
-                id: GroupId::new(group.group_id.as_str()).ok()?,
-                coordinator,
-                is_queue: group.protocol_type.as_str() == "share",
-                has_members: !["Empty", "Dead"].iter().any(|state| group.group_state.eq_ignore_ascii_case(state)),
-                is_streams_group: group.protocol_type.as_str() == "streams",
-            })
-        });
-        Ok(groups.collect())
+        Ok(response.groups.into_iter().filter(|group| !group.group_id.starts_with(PUBLISHER_PREFIX)).collect())
     }
 
-    /// Lists the groups of the brokers in `metadata`. Also returns why the list may be incomplete.
-    pub async fn groups(&self, metadata: &Metadata) -> (Vec<SourceGroup>, Vec<SourceError>) {
-        let (mut groups, mut errors) = (Vec::new(), Vec::new());
-        for listed in join_all(metadata.brokers.iter().map(|broker| self.groups_of(broker.id))).await {
-            listed.map_or_else(|error| errors.push(error), |listed| groups.extend(listed));
-        }
-        (groups, errors)
+    /// Lists the groups of the brokers in `metadata` that match. Also returns why the list may be incomplete.
+    pub async fn groups(&self, metadata: &Metadata, patterns: &Patterns) -> (Vec<SourceGroup>, Vec<SourceError>) {
+        let lists = join_all(metadata.brokers.iter().map(|broker| self.groups_of(broker.id))).await;
+        matching_groups(metadata.brokers.iter().map(|broker| broker.id).zip(lists), |id| patterns.has_group(id))
     }
 
     /// Returns the offsets of as many of these groups as `requests_max` requests can ask for. Earlier groups come
@@ -171,8 +193,10 @@ impl Source {
                 return Err(SourceError::of_call(ApiKey::FindCoordinator, &error));
             }
         };
-        if let Some(group) = self.groups_of(coordinator).await?.into_iter().find(|group| group.id == *id) {
-            return Ok(Some(group));
+        if let Some(group) =
+            self.groups_of(coordinator).await?.iter().find(|group| group.group_id.as_str() == id.as_str())
+        {
+            return SourceGroup::listed(group, coordinator).map(Some);
         }
         // A broker that has stopped coordinating the group also does not list it. But it rejects this request.
         match self.group_offsets(&SourceGroup::unlisted(id.clone(), coordinator), false).await {
@@ -225,5 +249,19 @@ impl Source {
             }
         }
         Ok(offsets)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_matching_group_whose_id_is_too_long_is_reported() {
+        let listed = |id: &str| ListedGroup::default().with_group_id(text(id).into());
+        let list = vec![listed("a"), listed(&"a".repeat(1025)), listed("b"), listed(&"b".repeat(1025))];
+        let (groups, errors) = matching_groups([(1, Ok(list))].into_iter(), |id| id.starts_with('a'));
+        assert_eq!(groups.iter().map(|group| group.id.as_str()).collect::<Vec<_>>(), ["a"]);
+        assert!(matches!(&errors[..], [error] if error.message.contains("1025 bytes")), "{errors:?}");
     }
 }
