@@ -1,6 +1,7 @@
 //! The records of a topic: as a page, as a file, and one by one.
 
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::Extension;
@@ -8,10 +9,9 @@ use axum::body::Body;
 use axum::extract::Path;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::IntoResponse;
-use futures::{StreamExt as _, stream};
-use highwater_client::ConsumerRecord;
+use futures::{Stream, StreamExt as _, stream};
 use highwater_env::Slot;
-use highwater_record_tools::{Order, RecordDecoder, RecordFormat};
+use highwater_record_tools::Order;
 use highwater_security::{Operation, ShareOwner};
 use highwater_types::shell::quote;
 use highwater_types::{Offset, PartitionId};
@@ -24,8 +24,9 @@ use crate::context::PageContext;
 use crate::page::{HtmlPage, Tab};
 use crate::params::Params;
 use crate::problem::Problem;
+use crate::records::download::Download;
 use crate::records::quota::ViewerQuota;
-use crate::records::read::{DOWNLOAD_LIMITS, PAGE_LIMITS, RecordRequest, decoder, read_one};
+use crate::records::read::{PAGE_LIMITS, RecordRequest, decoder, read_one};
 use crate::views::forms;
 use crate::views::record::{LIST_TEXT_MAX, RECORD_TEXT_MAX, RecordView};
 use crate::views::records::RecordsView;
@@ -84,60 +85,63 @@ fn consume_command(topic: &str, params: &Params, request: &RecordRequest) -> Str
     command
 }
 
-/// Returns the records as `highwater produce --format json` reads them: a JSON object in each line.
+/// Returns all matching records as `highwater produce --format json` reads them: a JSON object in each line.
 pub async fn download(
     Extension(context): Extension<PageContext>,
     Path(topic): Path<String>,
 ) -> Result<impl IntoResponse, Problem> {
     context.access().check_topic(&context.caller, Operation::Read, &topic)?;
-    let request = RecordRequest::parse(&context.params)?;
-    let mut search = request.search(&context)?;
-    let quota = ViewerQuota::wait(&context).await?;
+    ViewerQuota::wait(&context).await?;
     let slot = context.begin_download()?;
-    let mut read = request.read(&context, &topic, &mut search, DOWNLOAD_LIMITS).await?;
-    read.check_readable()?;
-    quota.charge_download(&mut read.records);
     let session = context.session.clone();
     // The name of a topic has no character that would end the file's name.
     let file = format!("attachment; filename=\"{topic}.jsonl\"");
+    let lines = stream::try_unfold(Download::begin(context, topic).await?, |mut download| async move {
+        Ok(download.next_line().await?.map(|line| (line, download)))
+    });
     Ok((
         [(CONTENT_TYPE, "application/x-ndjson".to_owned()), (CONTENT_DISPOSITION, file)],
-        json_lines(read.records, decoder(&context)?, slot, async move { session.ended().await }),
+        body_of(lines, slot, async move { session.ended().await }),
     ))
 }
 
-/// Returns the records as JSON lines. Each is converted when the browser has taken the one before.
+/// Returns a body that takes each line when the browser has taken the one before. It fails unless it has all lines.
 ///
 /// `slot` is kept as long as the records, because slow browsers must not fill the memory. Both are dropped, and the
 /// body fails, after [`DOWNLOAD_SILENCE_MAX`] and when the viewer's session ends. A task does that, because a body that
 /// the browser does not read is not polled.
-fn json_lines(
-    records: Vec<ConsumerRecord>,
-    decoder: RecordDecoder,
+fn body_of(
+    lines: impl Stream<Item = Result<Vec<u8>, Problem>> + Send + 'static,
     slot: Slot<ShareOwner>,
     session_end: impl Future<Output = ()> + Send + 'static,
 ) -> Body {
-    let (lines, mut received) = mpsc::channel(1);
-    let count = records.len();
-    let convert = async move {
-        let _slot = slot;
-        for record in records {
-            let Ok(Ok(room)) = timeout(DOWNLOAD_SILENCE_MAX, lines.reserve()).await else { return };
-            // Decoding can take some milliseconds. Other tasks of this thread go on in between.
-            yield_now().await;
-            let (mut line, decoded) = (Vec::new(), decoder.decode(&record).await);
-            room.send(RecordFormat::Json.write(&mut line, &decoded).map(|()| line));
-        }
-    };
+    // `None` marks the end of the lines.
+    let (sender, mut received) = mpsc::channel(1);
     tokio::spawn(async move {
+        let _slot = slot;
+        let send_all = async {
+            let mut lines = pin!(lines);
+            while let Ok(Ok(room)) = timeout(DOWNLOAD_SILENCE_MAX, sender.reserve()).await {
+                match lines.next().await {
+                    Some(Ok(line)) => room.send(Some(line)),
+                    Some(Err(_)) => return,
+                    None => return room.send(None),
+                }
+            }
+        };
         tokio::select! {
             biased;
             () = session_end => {}
-            () = convert => {}
+            () = sender.closed() => {}
+            () = send_all => {}
         }
     });
-    let aborted = || Err(io::Error::other("the download was aborted"));
-    Body::from_stream(stream::poll_fn(move |cx| received.poll_recv(cx)).chain(stream::repeat_with(aborted)).take(count))
+    Body::from_stream(stream::poll_fn(move |cx| {
+        received.poll_recv(cx).map(|sent| match sent {
+            Some(line) => line.map(Ok),
+            None => Some(Err(io::Error::other("the download was aborted"))),
+        })
+    }))
 }
 
 /// Shows the form for a new record.
@@ -169,16 +173,21 @@ pub async fn show(
 mod tests {
     use futures::future::{pending, ready};
     use highwater_env::FairSlots;
-    use highwater_schema::DataFormat;
 
     use super::*;
 
     const VIEWER: ShareOwner = ShareOwner::Address(None);
 
     fn download(slots: &FairSlots<ShareOwner>, session_end: impl Future<Output = ()> + Send + 'static) -> Body {
-        let records = vec![crate::examples::record(None, Some(b"a")); 3];
-        let decoder = RecordDecoder::new(crate::examples::no_schemas(), DataFormat::Auto, DataFormat::Auto).unwrap();
-        json_lines(records, decoder, slots.try_acquire(VIEWER).unwrap(), session_end)
+        body_of(stream::iter(vec![Ok(b"{}\n".to_vec()); 3]), slots.try_acquire(VIEWER).unwrap(), session_end)
+    }
+
+    #[tokio::test]
+    async fn a_download_fails_if_a_later_part_can_not_be_read() {
+        let lines = stream::iter([Ok(b"{}\n".to_vec()), Err(Problem::later("no leader"))]);
+        let slots = FairSlots::new(1);
+        let body = body_of(lines, slots.try_acquire(VIEWER).unwrap(), pending());
+        assert!(axum::body::to_bytes(body, usize::MAX).await.is_err(), "a part must not look like the whole");
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,0 +1,136 @@
+//! Reads all records of a download, a part at a time.
+//!
+//! **Invariant**: a download has all matching records that its partitions had when it began, or it fails. Each
+//! partition's records have the order of their offsets, so that `highwater produce` restores the order of each key.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use highwater_client::ConsumerRecord;
+use highwater_record_tools::{RecordFormat, RecordSearch, StartPosition};
+use highwater_types::{Offset, PartitionId, TopicId};
+use tokio::task::yield_now;
+
+use super::quota::ViewerQuota;
+use super::read::{DOWNLOAD_LIMITS, RecordRequest, RecordsRead, decoder};
+use crate::context::PageContext;
+use crate::params::{Params, parse_offsets};
+use crate::problem::Problem;
+
+/// The records of a partition that are not read yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Unread {
+    partition: PartitionId,
+    from: StartPosition,
+    end: Offset,
+}
+
+impl Unread {
+    /// Returns what is left after `read`. Fails if the read has not advanced.
+    fn after(self, read: &RecordsRead) -> Result<Option<Self>, Problem> {
+        if !read.unreadable.is_empty() {
+            read.check_readable()?;
+        }
+        let next = read.next_place.as_deref().and_then(|place| parse_offsets(place).remove(&self.partition));
+        let Some(from) = next.filter(|next| *next < self.end).map(StartPosition::Offset) else { return Ok(None) };
+        if from == self.from {
+            return Err(Problem::later(format!("The read of partition {} timed out. Try again.", self.partition)));
+        }
+        Ok(Some(Self { from, ..self }))
+    }
+}
+
+pub struct Download {
+    context: PageContext,
+    topic: String,
+    topic_id: TopicId,
+    partition_count: usize,
+    request: RecordRequest,
+    search: RecordSearch,
+    unread: VecDeque<Unread>,
+    /// The records that were read and not returned yet.
+    records: std::vec::IntoIter<ConsumerRecord>,
+}
+
+impl Download {
+    /// Finds the ends of the partitions, and reads the first part, while a failure can still become a status code.
+    pub async fn begin(context: PageContext, topic: String) -> Result<Self, Problem> {
+        let asked = RecordRequest::parse(&context.params)?;
+        let state = context.topic(&topic)?;
+        let wanted: BTreeSet<PartitionId> = asked.partition.into_iter().collect();
+        let mut unread = VecDeque::new();
+        for (partition, described) in context.api().admin.describe_partitions(&context.caller, state.id, wanted).await?
+        {
+            let unavailable = |why| Problem::later(format!("Partition {partition} is unavailable: {why}"));
+            let described = described.map_err(|error| unavailable(error.message))?;
+            if described.log_start < described.high_watermark {
+                let from = asked.from.unwrap_or(StartPosition::Offset(described.log_start));
+                unread.push_back(Unread { partition, from, end: described.high_watermark });
+            }
+        }
+        // The download does not depend on the page of results that has linked to it.
+        let mut request = RecordRequest::parse(&Params::default())?;
+        request.filter = asked.filter;
+        let mut download = Self {
+            search: request.search(&context)?,
+            topic_id: state.id,
+            partition_count: state.partitions.len(),
+            records: Vec::new().into_iter(),
+            context,
+            topic,
+            request,
+            unread,
+        };
+        download.read_part().await?;
+        Ok(download)
+    }
+
+    /// Returns the next record as a line of JSON, once the viewer's quota allows it. `None`: that was all.
+    pub async fn next_line(&mut self) -> Result<Option<Vec<u8>>, Problem> {
+        let record = loop {
+            match self.records.next() {
+                Some(record) => break record,
+                None if self.unread.is_empty() => return Ok(None),
+                None => self.read_part().await?,
+            }
+        };
+        ViewerQuota::throttle(&self.context, &record).await;
+        // Decoding can take some milliseconds. Other tasks of this thread go on in between.
+        yield_now().await;
+        let (mut line, decoded) = (Vec::new(), decoder(&self.context)?.decode(&record).await);
+        RecordFormat::Json.export(&mut line, &decoded, Some(self.partition_count)).expect("a vector takes all bytes");
+        Ok(Some(line))
+    }
+
+    async fn read_part(&mut self) -> Result<(), Problem> {
+        let Some(unread) = self.unread.pop_front() else { return Ok(()) };
+        (self.request.partition, self.request.from) = (Some(unread.partition), Some(unread.from));
+        let mut read = self.request.read(&self.context, &self.topic, &mut self.search, DOWNLOAD_LIMITS).await?;
+        if self.context.topic(&self.topic)?.id != self.topic_id {
+            return Err(Problem::conflict(format!("Topic `{}` was deleted during the download.", self.topic)));
+        }
+        if let Some(rest) = unread.after(&read)? {
+            self.unread.push_front(rest);
+        }
+        read.records.retain(|record| record.offset < unread.end);
+        self.records = read.records.into_iter();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_is_read_up_to_its_first_end_and_a_stall_is_not_taken_for_that() {
+        let from = |offset| StartPosition::Offset(Offset::new(offset));
+        let unread = Unread { partition: PartitionId::new(2), from: from(5), end: Offset::new(20_000) };
+        let next = |place: Option<&str>| {
+            let read = RecordsRead { next_place: place.map(str::to_owned), ..RecordsRead::default() };
+            unread.after(&read).map(|rest| rest.map(|rest| rest.from))
+        };
+        assert_eq!(next(Some("2:10005")), Ok(Some(from(10_005))));
+        assert_eq!([next(None), next(Some("2:20000"))], [Ok(None), Ok(None)]);
+        assert!(next(Some("2:5")).is_err());
+    }
+}
