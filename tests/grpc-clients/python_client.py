@@ -12,7 +12,7 @@ import pytest
 import logins
 from calls import connect
 from cluster import SOON_S, reserve_ports, until
-from generated import highwater_client
+from generated import highwater_client, records_pb2
 from work import create_queue
 
 Client, HighwaterError, Message = highwater_client.Client, highwater_client.HighwaterError, highwater_client.Message
@@ -198,6 +198,9 @@ def check_forked_processes_lose_no_equal_records(cluster):
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
     subprocess.run([sys.executable, "-c", FORKING_PROGRAM, cluster.bootstrap], env=environment, timeout=180, check=True)
     assert numbers(client.read("forks")) == [0, 1, 1] * 10
+    # Under a shared id, a record is lost only if its first attempt happens to fail.
+    parent = client._call("GetPublisher", records_pb2.GetPublisherRequest(topic="forks", publisher_id="forking"))
+    assert parent.last_sequence == 10
 
 
 def check_secrets_need_tls_unless_all_brokers_are_on_this_machine(_cluster):
