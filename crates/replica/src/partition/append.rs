@@ -13,10 +13,11 @@ use std::sync::Arc;
 
 use highwater_coordination::ProducerIdentity;
 use highwater_record::{Batch, BatchHeader};
+use highwater_replication_core::Leader;
 use highwater_storage::{Log, ProducerStateError, SequenceCheck};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{ErrorCode, LeaderEpoch, Offset, ProducerId, RequestError, Sequence, TimestampMs};
+use highwater_types::{Durability, ErrorCode, LeaderEpoch, Offset, ProducerId, RequestError, Sequence, TimestampMs};
 use tokio::time::Instant;
 
 use super::leader_append::{LeaderRecords, check_min_isr};
@@ -56,7 +57,7 @@ impl ToAppend {
     }
 
     fn waiter(&self, produced: Produced) -> AckWaiter {
-        AckWaiter { request: self.request.clone(), slot: self.slot, produced }
+        AckWaiter { request: self.request.clone(), slot: self.slot, produced, acks: self.acks }
     }
 }
 
@@ -305,17 +306,39 @@ impl LockedState {
     /// Returns the response if the records up to `end` are acknowledged already. Otherwise queues the request, and
     /// returns `None`.
     fn acknowledge_or_wait(&mut self, to_append: &ToAppend, end: Offset, produced: Produced) -> Option<Produced> {
-        let is_done = match to_append.acks {
-            Acks::None => true,
-            Acks::Leader => !self.must_sync() || self.log.get().is_ok_and(|log| log.durable_offset() >= end),
-            Acks::All => self.high_watermark() >= end,
-        };
-        match to_append.acks {
-            _ if is_done => return Some(produced),
-            Acks::All => self.waiting.wait_for_commit(end, to_append.waiter(produced)),
-            Acks::None | Acks::Leader => self.waiting.wait_for_sync(end, to_append.waiter(produced)),
+        if self.waits_for_commit(to_append.acks) {
+            if self.high_watermark() >= end {
+                return Some(produced);
+            }
+            self.waiting.wait_for_commit(end, to_append.waiter(produced));
+        } else {
+            let needs_sync = to_append.acks != Acks::None && self.must_sync();
+            if !needs_sync || self.log.get().is_ok_and(|log| log.durable_offset() >= end) {
+                return Some(produced);
+            }
+            self.waiting.wait_for_sync(end, to_append.waiter(produced));
         }
         None
+    }
+
+    /// Returns whether this leader acknowledges a request only once its records are committed.
+    pub(super) fn waits_for_commit(&self, acks: Acks) -> bool {
+        match acks {
+            Acks::None | Acks::Leader => false,
+            Acks::All => true,
+            Acks::AllIfAvailable => {
+                self.config.durability == Durability::Sync && self.role.leader().is_some_and(Leader::has_min_isr)
+            }
+        }
+    }
+
+    /// Lets the requests with [`Acks::AllIfAvailable`] wait only for this leader's disk, if nothing can be committed.
+    pub(super) fn fall_back_to_leader_acks(&mut self, wakeups: &mut DeferredWakeups) {
+        if let (Some(leader), Some(log)) = (self.role.leader(), self.log.open())
+            && !leader.has_min_isr()
+        {
+            self.waiting.fall_back_to_sync(log.durable_offset(), wakeups);
+        }
     }
 }
 
