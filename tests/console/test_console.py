@@ -13,8 +13,10 @@ import urllib.parse
 import urllib.request
 from pathlib import Path
 
+import confluent_kafka
+
 from browser import Browser
-from cluster import SupervisedCluster
+from cluster import SOON_S, SupervisedCluster
 from registry import start_registry
 
 RECORDS = 300
@@ -344,6 +346,29 @@ def check_search_command(browser, cluster):
     assert [json.loads(json.loads(line)["value"])["order"] for line in printed] == [7], printed
 
 
+def check_transactions(cluster):
+    """A page has neither aborted records nor those of an open transaction, and says that records are held back."""
+    cluster.command("topic", "create", "ledger", "--partitions", "1")
+    cluster.command("produce", "ledger", "--value", "plain-value")
+    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.kafka, "transactional.id": "ledger"})
+    producer.init_transactions(SOON_S)
+
+    def begin(value):
+        producer.begin_transaction()
+        producer.produce("ledger", value)
+        assert producer.flush(SOON_S) == 0
+
+    begin("aborted-value")
+    producer.abort_transaction(SOON_S)
+    begin("open-value")
+    with urllib.request.urlopen(cluster.url + "/topics/ledger/records") as response:
+        page = response.read().decode()
+    assert "plain-value" in page and "Its records from offset 3 on appear" in page, page
+    assert "aborted-value" not in page and "open-value" not in page, page
+    producer.abort_transaction(SOON_S)
+    cluster.command("topic", "delete", "ledger", "--yes")
+
+
 def check_download(cluster):
     """The downloaded file is one that `highwater produce` takes."""
     with urllib.request.urlopen(cluster.url + "/topics/orders/records.jsonl") as response:
@@ -429,6 +454,7 @@ def main():
             check_settings(browser, cluster)
             check_search_command(browser, cluster)
             check_download(cluster)
+            check_transactions(cluster)
             check_reset(browser, cluster)
             check_rejections(cluster)
             check_schemas(browser, cluster)

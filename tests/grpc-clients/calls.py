@@ -134,6 +134,19 @@ class Client(records_pb2_grpc.RecordsStub):
         assert not response.HasField("error"), response
         return requests, call
 
+    def delete_records(self, record, before):
+        """Deletes records in the partition of `record`, at its leader."""
+        admin = admin_pb2_grpc.AdminStub(self.channel)
+        request = admin_pb2.DeleteRecordsRequest(
+            topic_id=record.topic_id, partition=record.partition, before_offset=before
+        )
+        try:
+            admin.DeleteRecords(request, timeout=SOON_S)
+        except grpc.RpcError as failure:
+            leader = error_of(failure).leader
+            with grpc.insecure_channel(f"{leader.host}:{leader.port}") as channel:
+                admin_pb2_grpc.AdminStub(channel).DeleteRecords(request, timeout=SOON_S)
+
     def committed_offsets(self, group_id):
         def fetch():
             request = coordinator_pb2.FindCoordinatorRequest(kind="COORDINATOR_KIND_GROUP", key=group_id)
@@ -194,7 +207,7 @@ class Member:
         try:
             for response in self.call:
                 self.resume_token = response.resume_token
-                if response.WhichOneof("response"):
+                if response.WhichOneof("response") or response.deleted:
                     self.responses.put(response)
             self.responses.put(None)
         except grpc.RpcError as failure:

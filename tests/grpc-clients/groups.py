@@ -55,6 +55,24 @@ def check_duplicate_instance_id_is_reported_as_a_stall(client):
     duplicate.leave()
 
 
+def check_deleted_offsets_are_reported_before_the_next_records(client):
+    client.create_topic("trimmed")
+    client.publish("trimmed", *[b"%d" % number for number in range(10)])
+    first = Member(client, 1, "trimmed", ["trimmed"])
+    record = first.next_record()
+    first.commit(offsets=[offset_after(record)])
+    first.leave()
+    client.delete_records(record, before=6)
+    second = Member(client, 1, "trimmed", ["trimmed"])
+    while not (response := second.next()).deleted:
+        assert not response.HasField("delivery"), response
+    assert [(it.topic, it.partition, it.start_offset, it.end_offset) for it in response.deleted] == [
+        ("trimmed", 0, 1, 6)
+    ]
+    assert second.next_record().offset == 6
+    second.leave()
+
+
 def check_invalid_pattern_ends_the_stream(client):
     member = Member(client, 1, "patterns", [], topic_pattern="(")
     fails_with(member.next, StatusCode.INVALID_ARGUMENT, "ERROR_CODE_INVALID_REGULAR_EXPRESSION")
@@ -63,5 +81,6 @@ def check_invalid_pattern_ends_the_stream(client):
 CHECKS = (
     check_commit_by_offsets_stores_the_leader_epoch,
     check_duplicate_instance_id_is_reported_as_a_stall,
+    check_deleted_offsets_are_reported_before_the_next_records,
     check_invalid_pattern_ends_the_stream,
 )

@@ -5,9 +5,10 @@ from grpc import StatusCode
 
 from calls import Member, fails_with, retry, values_of
 from cluster import SOON_S, until
+from generated import records_pb2
 
 
-def check_read_committed_ends_at_an_open_transaction(client, addresses):
+def check_read_committed_waits_for_an_open_transaction(client, addresses):
     client.create_topic("open")
     client.publish("open", b"before")
     # A gRPC client can't keep a transaction open.
@@ -23,12 +24,13 @@ def check_read_committed_ends_at_an_open_transaction(client, addresses):
 
     begin(b"aborted")
     behind = client.publish("open", b"behind").results[0].offset
-    assert values_of(client.read("open")) == [b"before"]
-    # The offsets are those of the transaction, of the record behind it, and of the end of the log.
-    for offset in behind - 1, behind, behind + 1:
-        assert client.read("open", start={"offset": offset}) == [], offset
+    bounded = client.Read(records_pb2.ReadRequest(topic="open"), timeout=SOON_S)
+    assert values_of(next(bounded).records) == [b"before"]
+    assert not next(bounded).records, "the stream sends heartbeats while it waits"
+    assert client.read("open", start={"offset": behind + 1}) == []
     following = client.follow("open", start={"offset": behind}, records_max=2)
     producer.abort_transaction(SOON_S)
+    assert [record.value for response in bounded for record in response.records] == [b"behind"]
     begin(b"committed")
     producer.commit_transaction(SOON_S)
     assert [record.value for response in following for record in response.records] == [b"behind", b"committed"]
@@ -62,4 +64,4 @@ def check_numbered_request_is_stored_as_a_whole_or_not_at_all(client, _):
     )
 
 
-CHECKS = (check_read_committed_ends_at_an_open_transaction, check_numbered_request_is_stored_as_a_whole_or_not_at_all)
+CHECKS = (check_read_committed_waits_for_an_open_transaction, check_numbered_request_is_stored_as_a_whole_or_not_at_all)

@@ -81,7 +81,8 @@ def test_the_command_line_reads_transactions_of_kafka_clients(cluster, library, 
         ends()
     producer.close()
     assert [it["value"] for it in read_natively(cluster, topic, "--committed").values()] == ["2", "4"]
-    assert [it["value"] for it in read_natively(cluster, topic).values()] == ["1", "2", "3", "4"]
+    assert [it["value"] for it in read_natively(cluster, topic).values()] == ["2", "4"]
+    assert [it["value"] for it in read_natively(cluster, topic, "--uncommitted").values()] == ["1", "2", "3", "4"]
 
 
 def test_idle_connections_are_closed_after_as_long_as_is_configured(binary, tmp_path):

@@ -64,9 +64,9 @@ pub use admin::{
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
 pub use consumer::{
-    Assignor, BoundedRead, CommittedOffset, Consumer, ConsumerConfig, ConsumerRecord, GroupCommitter, GroupConfig,
-    GroupConsumer, GroupMetadata, NoListener, OffsetReset, OffsetToCommit, PartitionProgress, PollLimit, Position,
-    RebalanceListener, StallTimeout, StalledPartition, StartAt, Subscription,
+    Assignor, BoundedRead, CommittedOffset, Consumer, ConsumerConfig, ConsumerRecord, DeletedOffsets, GroupCommitter,
+    GroupConfig, GroupConsumer, GroupMetadata, NoListener, OffsetReset, OffsetToCommit, PartitionProgress, PollLimit,
+    Position, RebalanceListener, StallTimeout, StalledPartition, StartAt, Subscription,
 };
 pub use error::{
     AcknowledgeError, AdminError, CommitError, ConnectError, ConsumeError, FlushError, InvalidSetting, ProduceError,

@@ -36,7 +36,7 @@ use printer::Printer;
   highwater consume orders --search 'timeout order.total=12' --tail 5 --until-end
   highwater consume orders --format %p@%o:%k=%v
   highwater consume orders --group billing      # join a consumer group
-  highwater consume orders --committed          # read_committed
+  highwater consume orders --uncommitted        # with open and aborted transactions
   highwater consume orders --schema-registry http://registry:8081   # Avro, Protobuf and JSON with a schema id
   highwater consume orders --proto shop.proto --value-format protobuf:shop.Order --key-format number
 
@@ -74,16 +74,20 @@ pub struct Consume {
     /// session timeout.
     #[arg(long, requires = "group", value_name = "NAME")]
     instance_id: Option<String>,
-    /// Exclude open and aborted transactions (isolation.level=read_committed).
-    #[arg(long)]
+    /// Exclude open and aborted transactions (isolation.level=read_committed). This is the default.
+    #[arg(long, conflicts_with = "uncommitted")]
     committed: bool,
+    /// Include open and aborted transactions (isolation.level=read_uncommitted).
+    #[arg(long)]
+    uncommitted: bool,
     /// Client rack (client.rack). Fetches from an in-sync replica in that rack, if there is one.
     #[arg(long, value_name = "NAME")]
     rack: Option<String>,
     /// Exit after this many records.
     #[arg(long, short = 'n', alias = "max-messages", value_name = "COUNT")]
     max: Option<u64>,
-    /// Exit at the current end of the log. Fails after three times --timeout without progress.
+    /// Exit at the current end of the log, after waiting for open transactions. Fails after three times --timeout
+    /// without progress.
     #[arg(long)]
     until_end: bool,
     /// Output format: value, key-value (tab-separated), json (JSON Lines), or a template with %t %p %o %T %k %v %m.
@@ -187,13 +191,14 @@ impl Consume {
     }
 
     fn config(&self) -> ConsumerConfig {
-        let isolation = if self.committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted };
+        let isolation = if self.uncommitted { IsolationLevel::ReadUncommitted } else { IsolationLevel::ReadCommitted };
         ConsumerConfig::default().isolation(isolation).rack(self.rack.clone())
     }
 
     /// Returns the current start and end of each partition that is to be read.
     async fn offset_ranges(&self, client: &Client) -> Outcome<BTreeMap<NamedPartition, OffsetRange>> {
-        let isolation = self.config().isolation;
+        // A read that ends must not leave out the records behind an open transaction.
+        let isolation = if self.until_end { IsolationLevel::ReadUncommitted } else { self.config().isolation };
         let mut ranges = BTreeMap::new();
         let partitions: Vec<_> = self.partition.iter().copied().map(PartitionId::new).collect();
         for topic in self.topics.names() {

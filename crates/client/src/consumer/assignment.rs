@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::ConsumeError;
 use crate::consumer::aborted::AbortedTransactions;
 use crate::consumer::partition::{AddedBatches, FetchedBatch, PartitionFetch};
-use crate::consumer::{ConsumerConfig, Position, StalledPartition, StartAt};
+use crate::consumer::{ConsumerConfig, DeletedOffsets, Position, StalledPartition, StartAt};
 use crate::metadata::{ClusterMetadata, TopicMetadata};
 
 /// A partition is fetched from the replica that its leader has named for this long. The leader is then asked again
@@ -43,6 +43,8 @@ pub(crate) struct Assignment {
     ready: VecDeque<TopicPartition>,
     /// Errors that were not returned yet, with their partitions.
     errors: VecDeque<(TopicPartition, ConsumeError)>,
+    /// The deleted offsets that the application has not taken yet.
+    pub deleted: BTreeMap<TopicPartition, DeletedOffsets>,
     /// Partitions whose next position has to be looked up.
     lookups: Vec<PositionLookup>,
     buffered_bytes: usize,

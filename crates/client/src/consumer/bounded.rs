@@ -11,6 +11,9 @@ use crate::offsets::Retries;
 
 /// Tracks a read of a consumer's partitions up to their current ends. A partition without a leader does not delay the
 /// others: its end is looked up once it has one.
+///
+/// The end is the high watermark, so the read covers every record that was acknowledged before it began. A reader of
+/// committed records waits for the transactions that are open below that end.
 #[derive(Debug)]
 pub struct BoundedRead {
     /// The unfinished partitions, with their ends as far as these are known.
@@ -32,19 +35,13 @@ impl BoundedRead {
         let client = &consumer.shared.client;
         for (id, topic, at) in positions {
             // A position with a leader epoch is left to the leader, which tells where the log was truncated.
-            if read.ends[&id].is_some_and(|end| at.offset > end && at.leader_epoch == LeaderEpoch::NONE)
+            if let Some(end) = read.ends[&id].filter(|end| at.offset > *end && at.leader_epoch == LeaderEpoch::NONE)
                 && let Some(first) = StartPoint::find(&client.image(), id, &topic, StartAt::Beginning)
-                && let Some(last) = StartPoint::find(&client.image(), id, &topic, StartAt::End)
             {
-                // An offset behind an open transaction is in the log, although it can't be read yet.
-                let find = |start| start::find_position(client, IsolationLevel::ReadUncommitted, start);
-                let start = find(first).await?.offset;
-                let end = find(last).await?.offset;
-                if at.offset > end {
-                    let topic = topic.to_string();
-                    let partition = id.partition;
-                    return Err(ConsumeError::OffsetOutOfRange { topic, partition, position: at.offset, start, end });
-                }
+                let start = start::find_position(client, IsolationLevel::ReadUncommitted, first).await?.offset;
+                let topic = topic.to_string();
+                let partition = id.partition;
+                return Err(ConsumeError::OffsetOutOfRange { topic, partition, position: at.offset, start, end });
             }
         }
         Ok(read)
@@ -87,7 +84,8 @@ impl BoundedRead {
             let end = StartPoint::find(&image, partition.id, &partition.topic, StartAt::End);
             asked.extend(end.filter(|_| partition.stall.is_none()));
         }
-        let found = start::find_each_position(&shared.client, shared.config.isolation, &asked, Retries::ByCaller).await;
+        let found =
+            start::find_each_position(&shared.client, IsolationLevel::ReadUncommitted, &asked, Retries::ByCaller).await;
         for (asked, end) in
             asked.iter().zip(found).filter(|(_, end)| !end.as_ref().is_err_and(ConsumeError::is_retriable))
         {

@@ -31,9 +31,9 @@ pub enum OffsetReset {
 pub struct ConsumerConfig {
     /// The policy for a position that is not in the log.
     pub offset_reset: OffsetReset,
-    /// Whether to read records of transactions that are not committed. With
-    /// [`ReadCommitted`](IsolationLevel::ReadCommitted), only records of committed transactions are returned. Records
-    /// after the beginning of an open transaction wait until it ends, so the order of the offsets is kept.
+    /// Whether to read records of transactions that are not committed. With the default,
+    /// [`ReadCommitted`](IsolationLevel::ReadCommitted), open and aborted transactions are left out. Records after the
+    /// beginning of an open transaction wait until it ends, so the order of the offsets is kept.
     pub isolation: IsolationLevel,
     /// The rack of the application. With a rack, partitions are read from an in-sync replica in that rack, if there is
     /// one. Records arrive there a little later than at the leader.
@@ -74,7 +74,7 @@ impl Default for ConsumerConfig {
     fn default() -> Self {
         Self {
             offset_reset: OffsetReset::Error,
-            isolation: IsolationLevel::ReadUncommitted,
+            isolation: IsolationLevel::ReadCommitted,
             rack: None,
             poll_records_max: 4096,
             partition_bytes_max: 2 << 20,

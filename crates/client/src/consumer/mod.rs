@@ -8,6 +8,7 @@ mod aborted;
 mod assignment;
 mod bounded;
 mod config;
+mod deleted;
 pub(crate) mod group;
 mod partition;
 mod record;
@@ -18,6 +19,7 @@ mod tasks;
 
 pub use bounded::BoundedRead;
 pub use config::{ConsumerConfig, OffsetReset};
+pub use deleted::DeletedOffsets;
 pub use group::{
     Assignor, CommittedOffset, GroupCommitter, GroupConfig, GroupConsumer, GroupMetadata, NoListener, OffsetToCommit,
     RebalanceListener, Subscription,

@@ -1,6 +1,6 @@
 //! Partitions whose fetches are retried without progress. [`Consumer::poll`] returns no error for them.
 
-use highwater_types::{ErrorCode, Offset, PartitionId, TopicName, TopicPartition};
+use highwater_types::{ErrorCode, IsolationLevel, Offset, PartitionId, TopicName, TopicPartition};
 use tokio::time::Instant;
 
 use crate::ConsumeError;
@@ -66,6 +66,11 @@ impl StallTimeout {
             consumer.stalled().into_iter().find(|stall| stall.topic == *topic && stall.partition == id.partition);
         let (code, message) = match stall {
             Some(stall) => (stall.code, stall.message),
+            None if consumer.shared.config.isolation == IsolationLevel::ReadCommitted => {
+                let why = "the broker has sent no records; an open transaction may hold them back, so try again once \
+                           it has ended (see `highwater transaction list`)";
+                (ErrorCode::RequestTimedOut, why.to_owned())
+            }
             None => (ErrorCode::RequestTimedOut, "the broker has sent no records".to_owned()),
         };
         let what = format!("read {topic}-{} at offset {}", id.partition, position.offset);

@@ -8,7 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use highwater_client::{Consumer, ConsumerConfig, ConsumerRecord, OffsetReset, StartAt};
+use highwater_client::{
+    Client, Consumer, ConsumerConfig, ConsumerRecord, IsolationLevel, OffsetAt, OffsetReset, StartAt,
+};
 use highwater_record_tools::{
     NamedPartition, OffsetRange, Order, RecordDecoder, RecordFilter, RecordSearch, ScanLimits, ScanResult,
     StartPosition, scan,
@@ -27,6 +29,8 @@ pub const PAGE_LIMITS: ScanLimits =
 /// The limits of a download.
 pub const DOWNLOAD_LIMITS: ScanLimits =
     ScanLimits { records_max: 10_000, bytes_max: 64 << 20, time_max: Some(Duration::from_secs(10)) };
+/// The time within which the leaders must say where open transactions begin.
+const STABLE_OFFSETS_WAIT: Duration = Duration::from_secs(1);
 /// The largest number of words in a search. Each word is searched for in up to 64 MiB of records.
 const WORDS_MAX: usize = 16;
 /// The length limit of the positions in the address of the next page. Some browsers and proxies reject long addresses.
@@ -55,6 +59,8 @@ pub struct RecordsRead {
     /// The number of records that were looked at.
     pub read_records: u64,
     pub unreadable: Unreadable,
+    /// The partitions with an open transaction, each with the offset from which its records can't be read yet.
+    pub held_back: Vec<(PartitionId, Offset)>,
     /// The timeout has ended the read before it had the wanted records.
     pub is_timed_out: bool,
     /// There are more records after these.
@@ -123,14 +129,16 @@ impl RecordRequest {
         context.access().check_topic(&context.caller, Operation::Read, topic)?;
         let (mut ranges, unreadable) = self.find_ranges(context, topic).await?;
         let _turn = context.wait_to_read().await?;
-        let mut consumer = context.client().await?.consumer(consumer_config());
+        let client = context.client().await?;
+        let held_back = end_at_open_transactions(&client, topic, &mut ranges).await;
+        let mut consumer = client.consumer(consumer_config());
         match (&self.place, self.from) {
             (Some(place), _) => continue_at(&mut ranges, place, self.order()),
             (None, Some(from)) => begin_at(&mut ranges, &mut consumer, from.start_at(context.now())).await?,
             (None, None) => {}
         }
         let scanned = scan(&mut consumer, ranges, self.order(), limits, search).await?;
-        Ok(self.finish(scanned, unreadable))
+        Ok(RecordsRead { held_back, ..self.finish(scanned, unreadable) })
     }
 
     /// Asks the leaders where the partitions begin and end. A partition without a leader does not keep the others from
@@ -166,6 +174,7 @@ impl RecordRequest {
             records: scanned.records,
             read_records: scanned.read_records,
             unreadable,
+            held_back: Vec::new(),
             is_timed_out: scanned.is_timed_out,
             has_more: !place.is_empty(),
             next_place: next,
@@ -199,7 +208,32 @@ pub async fn read_one(
     let mut search = request.search(context)?;
     let found = request.read(context, topic, &mut search, ScanLimits { records_max: 1, ..PAGE_LIMITS }).await?;
     found.check_readable()?;
+    if found.records.is_empty() && !found.held_back.is_empty() {
+        return Err(Problem::later("An open transaction holds this record back. Try again once it has ended."));
+    }
     Ok(found.records.into_iter().next())
+}
+
+/// Ends each range where its oldest open transaction begins, and returns these offsets. If the leaders do not respond,
+/// the ranges stay, and the scan reports what it can't read.
+async fn end_at_open_transactions(client: &Client, topic: &str, ranges: &mut Ranges) -> Vec<(PartitionId, Offset)> {
+    let partitions: Vec<_> = ranges.iter().filter(|(_, range)| !range.is_empty()).map(|((_, id), _)| *id).collect();
+    if partitions.is_empty() {
+        return Vec::new();
+    }
+    let admin = client.admin();
+    let asked = admin.list_offsets_as(topic, &partitions, OffsetAt::Latest, IsolationLevel::ReadCommitted);
+    let Ok(Ok(ends)) = tokio::time::timeout(STABLE_OFFSETS_WAIT, asked).await else { return Vec::new() };
+    let mut held_back = Vec::new();
+    for (partition, end) in ends {
+        if let Some(range) = ranges.get_mut(&(topic.to_owned(), partition))
+            && let Some(stable) = end.offset.filter(|stable| *stable < range.end)
+        {
+            range.end = stable;
+            held_back.push((partition, stable));
+        }
+    }
+    held_back
 }
 
 /// Returns a configuration with which a consumer reads little more than it returns.

@@ -47,6 +47,12 @@ impl RecordsView<'_> {
                 @for (partition, why) in &self.read.unreadable {
                     p.outage { "Partition " (partition) " is unavailable: " (why) }
                 }
+                @for (partition, offset) in &self.read.held_back {
+                    p.small.risk.note {
+                        "Partition " (partition) " has an open transaction. Its records from offset " (offset)
+                        " on appear once that has ended."
+                    }
+                }
                 @for note in &self.notes { p.small.risk.note { (rich_text(note)) } }
                 div.records {
                     @if !self.records.is_empty() {

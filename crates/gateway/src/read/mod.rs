@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_client::{
-    BoundedRead, Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, IsolationLevel, LeaderEpoch, OffsetAt,
-    OffsetToCommit, Operation, PartitionId, PollLimit, Position, StartAt, TopicId,
+    BoundedRead, Client, ConsumeError, Consumer, ConsumerConfig, ConsumerRecord, LeaderEpoch, OffsetToCommit,
+    Operation, PartitionId, PollLimit, Position, StartAt, TopicId,
 };
 use highwater_proto::v1;
 use highwater_security::QuotaKey;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::GatewayLimits;
 use crate::caller::Caller;
@@ -24,9 +24,6 @@ use crate::wire;
 
 /// A poll waits this long for records, before the end of the read is checked.
 const POLL_WAIT: Duration = Duration::from_millis(250);
-/// The longest time for which a read that ends waits for open transactions.
-const TRANSACTIONS_WAIT: Duration = Duration::from_secs(2);
-const TRANSACTIONS_PAUSE: Duration = Duration::from_millis(10);
 
 /// A `Read` call that is under way.
 pub(crate) struct Reading {
@@ -76,9 +73,6 @@ impl Reading {
         let partitions: Vec<_> = consumer.assignment().into_iter().map(|(_, partition)| partition).collect();
         let mut bounds = None;
         if !request.follow {
-            if isolation == IsolationLevel::ReadCommitted {
-                let _ = timeout(TRANSACTIONS_WAIT, wait_for_transactions(client, &request.topic, &partitions)).await;
-            }
             bounds = Some(BoundedRead::begin(&consumer).await.map_err(|error| error.into_error())?);
         }
         // If the topic was deleted just now, the first poll reports that.
@@ -177,19 +171,6 @@ impl Reading {
         }
         self.left = self.left.saturating_sub(records.len());
         records.into_iter().map(wire::to_read_record).collect()
-    }
-}
-
-/// Waits until the transactions that are open now have ended. A publisher gets its response before the markers of its
-/// transaction are written, so a read just after it would miss the records. Returns after any error.
-async fn wait_for_transactions(client: &Client, topic: &str, partitions: &[PartitionId]) {
-    let admin = client.admin();
-    let ends = |isolation| admin.list_offsets_as(topic, partitions, OffsetAt::Latest, isolation);
-    let Ok(written) = ends(IsolationLevel::ReadUncommitted).await else { return };
-    while let Ok(stable) = ends(IsolationLevel::ReadCommitted).await
-        && stable.iter().zip(&written).any(|((_, stable), (_, written))| stable.offset < written.offset)
-    {
-        sleep(TRANSACTIONS_PAUSE).await;
     }
 }
 

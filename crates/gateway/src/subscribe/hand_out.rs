@@ -123,6 +123,8 @@ async fn poll_until_failure(
                 if let Err(error) = stream.lock().check_membership() {
                     return error;
                 }
+                // The report comes first, because the session may commit a position behind the gap.
+                stream.report_deleted(consumer.take_deleted_offsets()).await;
                 let delivery = stream.lock().on_poll(records, consumer.progress());
                 let Some(delivery) = delivery else { continue };
                 if let Err(error) = stream.check_assigned_topics() {

@@ -20,7 +20,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_client::{
-    Client, ErrorCode, GroupCommitter, OffsetToCommit, PartitionId, RebalanceListener, TopicName, async_trait,
+    Client, DeletedOffsets, ErrorCode, GroupCommitter, OffsetToCommit, PartitionId, RebalanceListener, TopicName,
+    async_trait,
 };
 use highwater_proto::v1;
 use tokio::sync::Notify;
@@ -86,12 +87,30 @@ impl SubscribedStream {
     }
 
     fn message(&self, response: Option<Response>) -> v1::SubscribeResponse {
-        v1::SubscribeResponse { response, resume_token: self.resume_token.clone() }
+        v1::SubscribeResponse { response, resume_token: self.resume_token.clone(), deleted: Vec::new() }
+    }
+
+    async fn send(&self, response: Response) {
+        self.send_message(self.message(Some(response))).await;
+    }
+
+    /// Tells the client which offsets were deleted before it read them.
+    async fn report_deleted(&self, deleted: Vec<DeletedOffsets>) {
+        let to_wire = |deleted: DeletedOffsets| v1::DeletedOffsets {
+            topic: deleted.topic.to_string(),
+            partition: deleted.partition.get(),
+            start_offset: deleted.start.get(),
+            end_offset: deleted.end.get(),
+        };
+        if !deleted.is_empty() {
+            let deleted = deleted.into_iter().map(to_wire).collect();
+            self.send_message(v1::SubscribeResponse { deleted, ..self.message(None) }).await;
+        }
     }
 
     /// Sends a response. A client that reads none for the processing timeout holds up its group, so its stream fails.
-    async fn send(&self, response: Response) {
-        let sent = timeout(self.processing_timeout, self.responses.send(self.message(Some(response)))).await;
+    async fn send_message(&self, message: v1::SubscribeResponse) {
+        let sent = timeout(self.processing_timeout, self.responses.send(message)).await;
         if sent.is_err() {
             self.fail(self.timed_out("has read no response"));
         }

@@ -10170,7 +10170,8 @@ pub struct ReadRequest {
     /// The stream ends after this many records. 0: no limit.
     #[prost(uint64, tag = "4")]
     pub records_max: u64,
-    /// Whether to continue with new records instead of ending the stream.
+    /// Whether to continue with new records instead of ending the stream. A stream that ends first waits for the
+    /// transactions that were open when it began.
     #[prost(bool, tag = "5")]
     pub follow: bool,
     /// Unspecified: only committed records.
@@ -10398,6 +10399,9 @@ pub struct SubscribeResponse {
     /// Identifies this stream's member, for the next SubscribeJoin. It is opaque, and every response has one.
     #[prost(bytes = "bytes", tag = "5")]
     pub resume_token: ::prost::bytes::Bytes,
+    /// Offsets that the group has missed. They are reported before the next records of their partition.
+    #[prost(message, repeated, tag = "6")]
+    pub deleted: ::prost::alloc::vec::Vec<DeletedOffsets>,
     /// May be absent.
     #[prost(oneof = "subscribe_response::Response", tags = "1, 2, 3, 4")]
     pub response: ::core::option::Option<subscribe_response::Response>,
@@ -10417,6 +10421,21 @@ pub mod subscribe_response {
         #[prost(message, tag = "4")]
         Stalls(super::StallReport),
     }
+}
+/// Offsets that retention or DeleteRecords removed before the group read them. The stream continues as its
+/// `offset_reset` says.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeletedOffsets {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The first offset that the group has missed.
+    #[prost(int64, tag = "3")]
+    pub start_offset: i64,
+    /// The offset after the last one that it has missed: the start of the log.
+    #[prost(int64, tag = "4")]
+    pub end_offset: i64,
 }
 /// Records for the client to process, and then to commit.
 #[derive(Clone, PartialEq, ::prost::Message)]

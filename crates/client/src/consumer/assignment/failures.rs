@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{Assignment, LookupTarget, PositionLookup, RequestedPartition};
 use crate::ConsumeError;
 use crate::consumer::partition::PartitionFetch;
-use crate::consumer::{ConsumerConfig, OffsetReset, Position, StalledPartition, StartAt};
+use crate::consumer::{ConsumerConfig, DeletedOffsets, OffsetReset, Position, StalledPartition, StartAt};
 
 impl Assignment {
     /// Handles a batch that can't be decoded: drops the batches after it, and reports the error at position `at`.
@@ -50,6 +50,16 @@ impl Assignment {
     ) {
         let Some(partition) = self.partitions.get_mut(&asked.id).filter(|p| p.token == asked.token) else { return };
         let code = error.error_code();
+        if let Some(end) = error.valid_offsets.map(|valid| Offset::new(valid.start))
+            && (Offset::ZERO..end).contains(&partition.next.offset)
+        {
+            let topic = partition.topic.clone();
+            let deleted = DeletedOffsets { topic, partition: asked.id.partition, start: partition.next.offset, end };
+            if config.offset_reset != OffsetReset::Error {
+                deleted.log();
+            }
+            self.deleted.entry(asked.id).and_modify(|earlier| earlier.end = end).or_insert(deleted);
+        }
         match (code, error.valid_offsets) {
             (ErrorCode::OffsetOutOfRange, Some(valid)) => match config.offset_reset {
                 OffsetReset::Error => self.fail_if_current(asked, |partition| ConsumeError::OffsetOutOfRange {

@@ -39,8 +39,8 @@ use crate::consumer::group::membership::Partitions;
 use crate::consumer::group::rebalance::RebalanceProgress;
 use crate::consumer::group::shared::GroupShared;
 use crate::consumer::{
-    Consumer, ConsumerConfig, ConsumerRecord, OffsetReset, PartitionProgress, PollLimit, Position, StalledPartition,
-    StartAt,
+    Consumer, ConsumerConfig, ConsumerRecord, DeletedOffsets, OffsetReset, PartitionProgress, PollLimit, Position,
+    StalledPartition, StartAt,
 };
 use crate::deadline::from_now;
 use crate::producer::PartitionNumber;
@@ -279,6 +279,11 @@ impl GroupConsumer {
         self.inner.stalled().into_iter().chain(self.rebalance.starts.stalls.values().cloned()).collect()
     }
 
+    /// Returns the offsets that were deleted before this member read them, like [`Consumer::take_deleted_offsets`].
+    pub fn take_deleted_offsets(&mut self) -> Vec<DeletedOffsets> {
+        self.inner.take_deleted_offsets()
+    }
+
     /// Returns why this member may lack partitions: the last heartbeat has failed, or a subscribed topic does not
     /// exist. The member keeps trying.
     pub fn assignment_error(&self) -> Option<crate::AdminError> {
@@ -386,10 +391,14 @@ impl GroupConsumer {
             };
             match polled {
                 Ok(records) if records.is_empty() && Instant::now() < deadline => {}
-                Err(ConsumeError::OffsetOutOfRange { topic, partition, .. })
+                Err(ConsumeError::OffsetOutOfRange { topic, partition, position, start, .. })
                     if group.config.offset_reset != OffsetReset::Error =>
                 {
-                    self.rebalance.starts.out_of_range.insert(self.inner.assigned_id(&topic, partition)?);
+                    let id = self.inner.assigned_id(&topic, partition)?;
+                    if position < start {
+                        self.inner.shared.lock().deleted.get(&id).inspect(|deleted| deleted.log());
+                    }
+                    self.rebalance.starts.out_of_range.insert(id);
                 }
                 polled => return polled,
             }

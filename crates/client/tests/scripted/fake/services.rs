@@ -280,7 +280,7 @@ impl Broker {
                 let mut results = self.fetch_now(&request, false);
                 for result in &mut results {
                     result.records.clear();
-                    result.high_watermark = high_watermark;
+                    (result.high_watermark, result.last_stable_offset) = (high_watermark, high_watermark);
                 }
                 let _ = responses.send(Ok(response(results, None)));
             }

@@ -192,3 +192,24 @@ async fn groups_are_listed_reset_and_deleted() {
     assert!(soon(admin.list_groups()).await.unwrap().is_empty());
     assert_eq!(soon(admin.describe_group("g")).await.unwrap_err().code, ErrorCode::GroupIdNotFound);
 }
+
+#[tokio::test]
+async fn a_member_is_told_which_offsets_were_deleted_before_it_read_them() {
+    for reset in [OffsetReset::Earliest, OffsetReset::ByDuration(Duration::MAX)] {
+        let cluster = Cluster::start(1, 100).await;
+        let mut member = cluster.client.group_consumer(config().offset_reset(reset)).unwrap();
+        member.subscribe("t");
+        soon(member.next()).await.unwrap();
+        assert_eq!(member.take_deleted_offsets(), []);
+        soon(member.commit()).await.unwrap();
+        soon(member.close()).await.unwrap();
+        soon(cluster.client.admin().delete_records("t", PartitionId::new(0), Some(Offset::new(60)))).await.unwrap();
+        let mut member = cluster.client.group_consumer(config().offset_reset(reset)).unwrap();
+        member.subscribe("t");
+        assert_eq!(poll(&mut member).await[0].offset.get(), 60);
+        let deleted: Vec<_> =
+            member.take_deleted_offsets().iter().map(|gap| (gap.start.get(), gap.end.get())).collect();
+        assert_eq!(deleted, [(1, 60)], "{reset:?}");
+        assert_eq!(member.take_deleted_offsets(), []);
+    }
+}

@@ -1,7 +1,8 @@
 //! The transactional producer, and what consumers and groups see of it.
 
 use highwater_client::{
-    ErrorCode, GroupMetadata, IsolationLevel, Transaction, TransactionError, TransactionalConfig, TransactionalProducer,
+    BoundedRead, ErrorCode, GroupMetadata, IsolationLevel, Transaction, TransactionError, TransactionalConfig,
+    TransactionalProducer,
 };
 use highwater_types::MemberEpoch;
 
@@ -67,6 +68,25 @@ async fn read_committed_consumers_see_only_committed_records_and_others_see_all_
         };
         soon(polling).await;
     }
+}
+
+#[tokio::test]
+async fn a_bounded_read_waits_for_an_open_transaction_and_by_default_leaves_out_aborted_records() {
+    let cluster = Cluster::start(1, 0).await;
+    let mut producer = producer(&cluster).await;
+    let transaction = producer.begin().await.unwrap();
+    send(&transaction, "aborted").await;
+    cluster.append(0, 7..8).await;
+    let mut consumer = cluster.consumer(quick(), StartAt::Beginning).await;
+    let mut read = soon(BoundedRead::begin(&consumer)).await.unwrap();
+    assert!(!read.is_finished(&consumer).await.unwrap());
+    soon(transaction.abort()).await.unwrap();
+    let mut values = Vec::new();
+    while !read.is_finished(&consumer).await.unwrap() {
+        let records = consumer.poll(Duration::from_millis(10)).await.unwrap();
+        values.extend(records.into_iter().filter(|record| read.includes(record)).filter_map(|record| record.value));
+    }
+    assert_eq!(values, ["7"]);
 }
 
 #[tokio::test]
