@@ -96,6 +96,9 @@ class _Member:
             self.waiting.extend(records)
             self.prefetch = min(PREFETCH_RECORDS, 1 + PREFETCH_BYTES * len(records) // response.ByteSize())
         log_stalls(response)
+        for gap in response.deleted:
+            message = "offsets %d to %d of %s-%d were deleted before they were read"
+            log.warning(message, gap.start_offset, gap.end_offset - 1, gap.topic, gap.partition)
         if response.commit.HasField("error"):
             log.warning("a commit has failed, so records may be redelivered: %s", response.commit.error.message)
         if response.change.kind == pb.ASSIGNMENT_CHANGE_KIND_REVOKED:
