@@ -153,7 +153,10 @@ impl Creators {
         }
     }
 
-    #[cfg(test)]
+    pub(crate) fn bytes_of(&self, id: &str) -> usize {
+        self.ids.get(id).map_or(0, |entry| entry.bytes)
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }

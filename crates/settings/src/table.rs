@@ -277,9 +277,10 @@ settings! {
         /// Maximum number of members of one consumer group.
         group_members_max: usize = 10_000, allowed 1..;
 
-        /// Retention of an empty group's committed offsets. Also how long the cluster deduplicates the retried requests
-        /// of a publisher with an id.
-        offsets_retention_ms: u64 = 7 * 24 * 3600 * 1000, allowed 1..;
+        /// Retention of an empty group's committed offsets. 0: they stay until their coordinator is half full, which
+        /// then deletes the groups that have been unused for longest, and for at least 7 days. Also how long the
+        /// cluster deduplicates the retried requests of a publisher with an id (0: 7 days).
+        offsets_retention_ms: u64 = 0;
 
         /// Partition count of __transaction_state. Applies only when the topic is created.
         transaction_topic_partitions: u32 = 16, allowed 1..;

@@ -103,7 +103,7 @@ impl Coordinators {
             members_max: settings.group_members_max,
             groups_max: broker.limits.groups_per_coordinator_max,
             bytes_max: broker.limits.bytes_per_coordinator_max,
-            offsets_retention: Duration::from_millis(settings.offsets_retention_ms),
+            offsets_retention: Some(settings.offsets_retention_ms).filter(|ms| *ms > 0).map(Duration::from_millis),
             ..GroupConfig::default()
         };
         let make = move || GroupShard::new(group_config.clone());

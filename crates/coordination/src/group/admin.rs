@@ -88,7 +88,8 @@ impl GroupShard {
             }
         }
         let there = partitions.iter().filter(|tp| entry.offsets.contains_key(*tp));
-        Ok(there.map(|tp| record::offset(id, tp, None)).collect())
+        let forgotten = record::changes(id, &entry.group, &entry.without_topics_of(partitions));
+        Ok(there.map(|tp| record::offset(id, tp, None)).chain(forgotten).collect())
     }
 
     /// Returns the tombstones of the group and its offsets. Fails if the group has members, or offsets in an open
@@ -111,8 +112,8 @@ impl ReplayedGroup {
         // A group that consists only of committed offsets has never had members. Tools list it as a classic group.
         let (kind, protocol_type) = match &self.classic {
             Some(classic) => (GroupKind::Classic, classic.protocol_type.clone()),
-            None if self.group == Group::default() => (GroupKind::Classic, String::new()),
             None if self.group.is_share => (GroupKind::Share, "share".to_owned()),
+            None if self.group.epoch == 0 => (GroupKind::Classic, String::new()),
             None => (GroupKind::Consumer, "consumer".to_owned()),
         };
         ListedGroup { group: id.clone(), kind, state: self.group.state(), protocol_type }

@@ -208,7 +208,7 @@ impl GroupShard {
         };
         let is_stored = self.groups.get(id).and_then(|entry| entry.offsets.get(&tp)).is_some_and(|old| {
             let is_recent =
-                u128::from(now.wall.get().abs_diff(old.at.get())) <= self.config.offsets_retention.as_millis() / 8;
+                u128::from(now.wall.get().abs_diff(old.at.get())) <= self.config.idle_time().as_millis() / 8;
             is_recent && (old.offset, old.leader_epoch, &old.metadata) == (new.offset, new.leader_epoch, &new.metadata)
         });
         (!is_stored).then(|| record::offset(id, &tp, Some(&new)))

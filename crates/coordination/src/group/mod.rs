@@ -31,10 +31,12 @@
 //! - No request creates a group beyond [`GroupConfig::groups_max`]. Requests to existing groups and the replay of a log
 //!   are never rejected for that limit.
 
+mod added_partitions;
 mod admin;
 mod classic;
 mod consumer;
 mod error;
+mod expiry;
 mod history;
 mod hold;
 mod invariants;
@@ -56,6 +58,7 @@ mod timers;
 
 pub use classic::{JoinReply, JoinRequest, JoinedMember, LeavingMember, LeftMember, Protocol, SyncReply, SyncRequest};
 pub use error::Error;
+pub use expiry::IDLE_TIME_MIN;
 pub use hold::Hold;
 pub use mirrored::{CopiedOffset, MirrorMark, MirrorTarget, MirroredTopic, OffsetsCopy};
 pub use request::{

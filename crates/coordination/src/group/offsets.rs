@@ -1,4 +1,4 @@
-//! Committed offsets: who may commit and fetch them, and how long they are kept.
+//! Committed offsets: who may commit and fetch them.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +6,11 @@ use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{Generation, GroupId, InstanceId, MemberEpoch, MemberId, TimestampMs, TopicPartition};
 
-use super::admin::tombstones;
 use super::request::Unstable;
 use super::shard::GroupShard;
 use super::state::ReplayedGroup;
-use super::{CommittedOffset, Error, GroupConfig, OffsetCommit, OffsetsInTransaction, Request, Response, record};
-use crate::{CoordinatorRecord, Now, Write};
+use super::{CommittedOffset, Error, OffsetCommit, OffsetsInTransaction, Request, Response, record};
+use crate::{Now, Write};
 
 /// The member that sends a request, with the epoch that it states. `None`: the sender is not a member.
 type StatedMember = Option<(MemberId, MemberEpoch)>;
@@ -112,20 +111,6 @@ impl GroupShard {
         let added_later = partitions.iter().filter(|tp| entry.group.was_added_later(tp)).copied().collect();
         let found = partitions.into_iter().map(|tp| (tp, entry.fetch(&tp, require_stable))).collect();
         Ok(Response::Offsets { found, added_later })
-    }
-
-    /// Returns the tombstones of all offsets and groups whose retention time is over.
-    pub(super) fn expire_offsets(&self, now: Now) -> Vec<CoordinatorRecord> {
-        let one = |(id, entry): (&GroupId, &ReplayedGroup)| {
-            let expired = entry.expired_offsets(&self.config, now.earliest());
-            let is_due = !expired.is_empty() || entry.has_expired(&self.config, now.earliest());
-            if is_due { tombstones(id, entry, expired) } else { Vec::new() }
-        };
-        // A classic group that has members or promised member ids is in use, so its offsets do not expire (T39).
-        // Share groups never expire, because their unfinished records would be lost.
-        let may_expire =
-            |(id, entry): &(&GroupId, &ReplayedGroup)| !self.classic.contains_key(*id) && !entry.group.is_share;
-        self.groups.iter().filter(may_expire).flat_map(one).collect()
     }
 }
 
@@ -242,26 +227,6 @@ impl ReplayedGroup {
     fn partitions(&self) -> Vec<TopicPartition> {
         let pending = self.pending.values().flat_map(|offsets| offsets.keys());
         self.offsets.keys().chain(pending).copied().collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
-    /// Returns whether the group has had neither members nor offsets for longer than the retention time.
-    fn has_expired(&self, config: &GroupConfig, now: TimestampMs) -> bool {
-        let retention = i64::try_from(config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
-        let is_empty = !self.has_members() && self.offsets.is_empty() && self.pending.is_empty();
-        is_empty && self.group.empty_since.is_none_or(|since| now.get().saturating_sub(since.get()) > retention)
-    }
-
-    /// Returns the partitions whose offsets have expired. Offsets expire only while the group has no members, and not
-    /// while an open transaction may change them (T39).
-    fn expired_offsets(&self, config: &GroupConfig, now: TimestampMs) -> Vec<TopicPartition> {
-        if self.has_members() {
-            return Vec::new();
-        }
-        let retention = i64::try_from(config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
-        let is_expired = |since: TimestampMs| now.get().saturating_sub(since.get()) > retention;
-        let since = |offset: &CommittedOffset| self.group.empty_since.map_or(offset.at, |empty| empty.max(offset.at));
-        let expired = self.offsets.iter().filter(|(tp, offset)| is_expired(since(offset)) && !self.is_pending(tp));
-        expired.map(|(tp, _)| *tp).collect()
     }
 }
 

@@ -58,7 +58,7 @@ impl GroupShard {
             // The target assignment has all partitions of the subscribed topics.
             None => (!entry.group.members.is_empty()).then(|| read.clone()),
         };
-        if classic.is_none() && entry.group.members.is_empty() {
+        if classic.is_none() && entry.classic.is_none() && entry.group.members.is_empty() {
             read.extend(entry.group.first_partitions.keys());
         }
         for topic in read {

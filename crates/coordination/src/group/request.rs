@@ -34,8 +34,8 @@ pub struct GroupConfig {
     pub bytes_max: usize,
     /// The most metadata that may be committed with one offset, in bytes.
     pub metadata_bytes_max: usize,
-    /// Time for which offsets are kept after the group's last member has left.
-    pub offsets_retention: Duration,
+    /// Time for which offsets are kept after the group's last member has left. `None`: until the shard needs room.
+    pub offsets_retention: Option<Duration>,
     /// The shortest session timeout that a classic member may ask for.
     pub classic_session_timeout_min: Duration,
     /// The longest session timeout that a classic member may ask for.
@@ -72,7 +72,7 @@ impl Default for GroupConfig {
             groups_max: 50_000,
             bytes_max: 256 << 20,
             metadata_bytes_max: 4096,
-            offsets_retention: Duration::from_secs(7 * 24 * 3600),
+            offsets_retention: None,
             classic_session_timeout_min: Duration::from_secs(6),
             classic_session_timeout_max: Duration::from_secs(1800),
             classic_bytes_max: 4 << 20,

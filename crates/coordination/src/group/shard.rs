@@ -321,6 +321,8 @@ impl GroupShard {
                 }
                 after.remember_topic_names(&self.topics);
                 records.extend(record::changes(id, &entry.group, &after));
+            } else if entry.group.members.is_empty() {
+                records.extend(self.note_topic_change(id, entry, before));
             }
             let gone = entry.offsets.keys().filter(|tp| self.topics.get(tp.topic).is_none());
             records.extend(gone.map(|tp| record::offset(id, tp, None)));
@@ -427,7 +429,11 @@ impl Shard for GroupShard {
             }
             Request::Sync(request) => {
                 let id = request.group.clone();
-                self.with_classic_group(now, &id, |operation| operation.sync(request_id, request)).1.into()
+                let ((), mut out) = self.with_classic_group(now, &id, |operation| operation.sync(request_id, request));
+                if !out.records.is_empty() {
+                    out.records.extend(self.note_classic_topics(&id));
+                }
+                out.into()
             }
             Request::ClassicHeartbeat { group, member, generation, instance } => {
                 let beat = |operation: &mut ClassicOperation<'_>| {

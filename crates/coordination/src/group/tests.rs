@@ -786,6 +786,7 @@ fn a_heartbeat_repeated_after_a_lost_response_gets_the_same_response() {
 #[test]
 fn offsets_of_an_empty_group_expire_but_not_those_of_an_open_transaction() {
     let mut world = World::new();
+    world.shard.config.offsets_retention = Some(IDLE_TIME_MIN);
     let one = Client::join(&mut world, 1);
     let at: Vec<_> = one.owned.iter().copied().collect();
     world.commit(Some((id(1), one.epoch)), &at, 1).unwrap();

@@ -131,6 +131,7 @@ fn m3_the_last_copy_deletes_the_copies_that_the_source_certainly_lacks() {
 #[test]
 fn copies_that_are_repeated_do_not_expire_and_leave_nothing_when_their_topic_is_deleted() {
     let mut world = World::new();
+    world.shard.config.offsets_retention = Some(Duration::from_secs(7 * 24 * 3600));
     for _ in 0..10 {
         world.copy(copy_of(topic(7, false), &[40]));
         world.pass(Duration::from_secs(24 * 3600));

@@ -2,6 +2,7 @@
 //! starts, and can't be changed at run time.
 
 use highwater_broker::{BrokerConfig, ListenerConfig};
+use highwater_coordination::group::IDLE_TIME_MIN;
 use highwater_settings::{KafkaSettings, Setting};
 use highwater_types::{ConfigType, HostPort};
 
@@ -62,7 +63,9 @@ const SETTINGS: &[(&str, ConfigType, &str, Get)] = {
             broker.settings.offset_metadata_bytes_max.to_string()
         }),
         ("offsets.retention.minutes", Int, "broker.offsets_retention_ms", |broker, _| {
-            (broker.settings.offsets_retention_ms / 60_000).to_string()
+            let explicit = Some(broker.settings.offsets_retention_ms).filter(|ms| *ms > 0);
+            // Kafka has no value for "as long as there is room", so this is the least time for which offsets stay.
+            explicit.map_or(IDLE_TIME_MIN.as_secs() / 60, |ms| ms / 60_000).to_string()
         }),
         ("offsets.topic.num.partitions", Int, "broker.offsets_topic_partitions", |broker, _| {
             broker.settings.offsets_topic_partitions.to_string()

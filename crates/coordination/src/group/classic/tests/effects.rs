@@ -497,7 +497,7 @@ fn a_kip_848_member_can_join_an_empty_classic_group_but_not_one_of_other_clients
 #[test]
 fn offsets_of_a_group_in_use_stay_and_of_an_empty_one_expire_with_the_group() {
     let day = Duration::from_secs(24 * 3600);
-    let mut world = World::new();
+    let mut world = World::with(GroupConfig { offsets_retention: Some(day * 7), ..GroupConfig::default() });
     let ids = world.stable(&["a"]);
     world.commit(Some((&ids[0], 1)), 7).unwrap();
     assert_eq!(world.ask(Request::DeleteGroup(group())).unwrap_err().code(), ErrorCode::NonEmptyGroup);

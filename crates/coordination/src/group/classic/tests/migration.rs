@@ -53,7 +53,7 @@ fn codes(reply: Reply) -> ErrorCode {
 
 impl World {
     /// Forms generation 1 of a classic group of consumers, with these partitions.
-    fn consumers(&mut self, them: &[(&str, &[u32])]) {
+    pub(super) fn consumers(&mut self, them: &[(&str, &[u32])]) {
         let joins: Vec<_> = them.iter().map(|(id, _)| self.join(consumer(id, &[]))).collect();
         self.settle_initial();
         joins.iter().for_each(|join| _ = self.joined(*join));

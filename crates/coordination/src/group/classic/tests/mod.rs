@@ -7,6 +7,7 @@ mod group_count;
 mod history;
 mod migration;
 mod model;
+mod place;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,0 +1,88 @@
+//! Notes which partitions a group of the classic protocol, or one without members, has had from the beginning. A
+//! consumer reads all others from their start. The target assignment does the same for KIP-848 groups.
+//!
+//! Example: a classic group subscribes to a topic with one partition. The topic gets a second one, and a producer
+//! writes 100 records to it before the members notice. They are told to begin there at offset 0, and not at the end.
+
+use std::collections::BTreeSet;
+
+use highwater_types::{GroupId, PUBLISHER_PREFIX, TopicId, TopicPartition};
+
+use super::record;
+use super::shard::GroupShard;
+use super::state::{Group, ReplayedGroup};
+use crate::{CoordinatorRecord, TopicInfo, Topics};
+
+fn partition_count(topics: &Topics, id: TopicId) -> u32 {
+    topics.get(id).map_or(0, TopicInfo::partitions)
+}
+
+impl GroupShard {
+    /// Returns the existing topics to which the members of a classic group subscribe.
+    fn classic_topics(&self, id: &GroupId) -> Vec<TopicId> {
+        let names = self.classic.get(id).and_then(|classic| classic.subscribed_topics()).unwrap_or_default();
+        names.iter().filter_map(|name| self.topics.id_of(name)).collect()
+    }
+
+    /// Returns the record for the topics that a classic group begins to read with its new assignment.
+    pub(super) fn note_classic_topics(&self, id: &GroupId) -> Vec<CoordinatorRecord> {
+        let before = self.group(id);
+        let mut after = before.clone();
+        for topic in self.classic_topics(id) {
+            after.first_partitions.entry(topic).or_insert_with(|| partition_count(&self.topics, topic));
+        }
+        record::changes(id, &before, &after)
+    }
+
+    /// Returns the record that follows from a change of topics, for a consumer group without KIP-848 members. `before`
+    /// are the topics before the change, if this coordinator knows them.
+    pub(super) fn note_topic_change(
+        &self,
+        id: &GroupId,
+        entry: &ReplayedGroup,
+        before: Option<&Topics>,
+    ) -> Vec<CoordinatorRecord> {
+        if id.as_str().starts_with(PUBLISHER_PREFIX) {
+            return Vec::new();
+        }
+        let mut after = entry.group.clone();
+        after.first_partitions.retain(|topic, _| self.topics.get(*topic).is_some());
+        for topic in self.classic_topics(id) {
+            after.first_partitions.entry(topic).or_insert_with(|| match before {
+                Some(before) => partition_count(before, topic),
+                // Every assignment notes its topics, so this one was created since.
+                None if !entry.group.first_partitions.is_empty() => 0,
+                None => partition_count(&self.topics, topic),
+            });
+        }
+        // Consumers that assign their own partitions, and offsets that a tool has set, show no subscription.
+        if let Some(before) = before {
+            for TopicPartition { topic, .. } in entry.offsets.keys() {
+                let count = partition_count(before, *topic);
+                if count < partition_count(&self.topics, *topic) {
+                    after.first_partitions.entry(*topic).or_insert(count);
+                }
+            }
+        }
+        record::changes(id, &entry.group, &after)
+    }
+}
+
+impl ReplayedGroup {
+    /// Returns the group without the topics in which these partitions have the last offsets. Once those are deleted,
+    /// the group begins there like a new one.
+    pub(super) fn without_topics_of(&self, deleted: &[TopicPartition]) -> Group {
+        let deleted: BTreeSet<_> = deleted.iter().collect();
+        let kept: BTreeSet<_> = self.offsets.keys().filter(|tp| !deleted.contains(tp)).map(|tp| tp.topic).collect();
+        let mut after = self.group.clone();
+        for tp in deleted.iter().filter(|tp| !kept.contains(&tp.topic)) {
+            after.first_partitions.remove(&tp.topic);
+        }
+        after
+    }
+
+    /// Returns whether the group reads a partition from its start because it was added later.
+    pub(super) fn has_added_partitions(&self, topics: &Topics) -> bool {
+        self.group.first_partitions.iter().any(|(topic, first)| *first < partition_count(topics, *topic))
+    }
+}

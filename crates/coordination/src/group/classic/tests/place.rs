@@ -1,0 +1,110 @@
+//! A group keeps its place while topics change, and while it has no members.
+
+use super::migration::topic_of;
+use super::*;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+impl World {
+    fn change_topics(&mut self, topics: Topics) {
+        self.topics = topics;
+        let effects = self.shard.on_topics(self.now, &self.topics);
+        self.apply_effects(effects);
+    }
+
+    /// Returns the numbers of the partitions that count as added later.
+    fn added_later(&mut self) -> Vec<u32> {
+        let of_topic = |(id, topic): (TopicId, &TopicInfo)| {
+            (0..topic.partitions()).map(move |number| TopicPartition::new(id, PartitionId::new(number)))
+        };
+        let partitions = Some(self.topics.iter().flat_map(of_topic).collect());
+        let request = Request::FetchOffsets { group: group(), partitions, require_stable: false, member: None };
+        let Ok(Response::Offsets { added_later, .. }) = self.ask(request) else { panic!() };
+        added_later.iter().map(|tp| tp.partition.get()).collect()
+    }
+
+    fn commit_in_group(&mut self, name: &str) {
+        let offset = Offset::new(7);
+        let commit =
+            OffsetCommit { partition: tp(0), offset, leader_epoch: LeaderEpoch::NONE, metadata: String::new() };
+        let group = GroupId::new(name).unwrap();
+        let offsets = vec![commit];
+        self.ask(Request::CommitOffsets { group, member: None, instance: None, offsets, transaction: None }).unwrap();
+    }
+
+    fn group_names(&self) -> Vec<&str> {
+        self.shard.groups().keys().map(GroupId::as_str).collect()
+    }
+}
+
+fn recreated() -> Topics {
+    let info = TopicInfo { name: TopicName::new("topic").unwrap(), racks: vec![Vec::new(); 2] };
+    Topics::new([(TopicId::from_u128(2), info)])
+}
+
+#[test]
+fn a_classic_group_knows_its_added_partitions_after_a_failover_and_a_pause() {
+    let mut world = World::new();
+    world.consumers(&[("a", &[0, 1, 2, 3])]);
+    assert_eq!(world.added_later(), []);
+    world.leave(Some(&member("a")), None).unwrap();
+    world.topics = topic_of(6);
+    world.load();
+    world.pass(DAY * 30);
+    assert_eq!(world.added_later(), [4, 5]);
+}
+
+#[test]
+fn all_partitions_of_a_topic_that_is_created_again_under_a_classic_group_are_added_ones() {
+    for fails_over in [false, true] {
+        let mut world = World::new();
+        world.consumers(&[("a", &[0, 1, 2, 3])]);
+        if fails_over {
+            world.topics = recreated();
+            world.load();
+        } else {
+            world.change_topics(recreated());
+        }
+        assert_eq!(world.added_later(), [0, 1], "{fails_over}");
+    }
+}
+
+#[test]
+fn a_group_of_only_offsets_knows_its_added_partitions_until_these_offsets_are_deleted() {
+    let mut world = World::new();
+    world.commit(None, 7).unwrap();
+    world.change_topics(topic_of(5));
+    assert_eq!(world.added_later(), [4]);
+    assert_eq!(world.shard.list()[0].kind, GroupKind::Classic);
+    world.ask(Request::DeleteOffsets { group: group(), partitions: vec![tp(0)] }).unwrap();
+    assert_eq!(world.added_later(), []);
+    assert_eq!(world.group_names(), [""; 0]);
+}
+
+#[test]
+fn offsets_stay_until_room_is_needed_and_then_the_longest_unused_go_first() {
+    let mut world = World::with(GroupConfig { groups_max: 6, ..GroupConfig::default() });
+    for name in ["c", "a", "b", "__publisher.p"] {
+        world.commit_in_group(name);
+        world.pass(Duration::from_secs(1));
+    }
+    world.pass(DAY * 365);
+    assert_eq!(world.group_names(), ["a", "b", "c"]);
+    world.commit_in_group("d");
+    world.pass(DAY);
+    assert_eq!(world.group_names(), ["a", "b", "d"]);
+    ["e", "f", "h"].into_iter().for_each(|name| world.commit_in_group(name));
+    world.pass(DAY);
+    assert_eq!(world.group_names(), ["d", "e", "f", "h"], "these were used within the last seven days");
+}
+
+#[test]
+fn unused_groups_are_deleted_when_they_hold_half_of_the_memory() {
+    let mut world = World::with(GroupConfig { bytes_max: 5000, ..GroupConfig::default() });
+    for name in ["a", "b", "c"] {
+        world.commit_in_group(name);
+        world.pass(Duration::from_secs(1));
+    }
+    world.pass(DAY * 8);
+    assert_eq!(world.group_names(), ["b", "c"]);
+}
