@@ -148,9 +148,66 @@ def test_a_commit_with_leader_epoch_0_counts_in_a_topic_that_was_created_again(c
         assert take(5, lambda: [it.value for batch in second.poll(200).values() for it in batch]) == values(5, 10)
 
 
+def test_a_commit_with_leader_epoch_0_is_no_truncation(cluster, new_topic):
+    topic = new_topic()
+    write(cluster, topic, values(15))
+    with contextlib.closing(Confluent(cluster.kafka).consumer(**{"group.id": topic})) as consumer:
+        consumer.commit(offsets=[confluent_kafka.TopicPartition(topic, 0, 10, leader_epoch=0)], asynchronous=False)
+        consumer.assign([confluent_kafka.TopicPartition(topic, 0)])
+        assert take(5, lambda: [it.value() for it in consumer.consume(5, 0.1)]) == values(5, 10)
+
+
+def test_a_commit_without_an_epoch_must_fit_into_a_topic_that_was_created_again(cluster, new_topic):
+    topic = new_topic()
+    with contextlib.closing(Confluent(cluster.kafka).consumer(**{"group.id": topic})) as consumer:
+
+        def commit(offset):
+            consumer.commit(offsets=[confluent_kafka.TopicPartition(topic, 0, offset)], asynchronous=False)
+
+        commit(20)
+        create_again(cluster, topic)
+        write(cluster, topic, values(5))
+        with pytest.raises(confluent_kafka.KafkaException, match="INVALID_COMMIT_OFFSET_SIZE"):
+            commit(20)
+        commit(5)
+
+
+@contextlib.contextmanager
+def default_member(cluster, topic, kind):
+    """Yields a function that polls a member with the default settings for values."""
+    if kind == "kafka-python":
+        consumer = kafka.KafkaConsumer(
+            bootstrap_servers=cluster.kafka.split(","), group_id=topic, metadata_max_age_ms=500
+        )
+        consumer.partitions_for_topic(topic)
+
+        def poll():
+            return [it.value for batch in consumer.poll(4000).values() for it in batch]
+    else:
+        config = {"group.id": topic, "group.protocol": kind, "topic.metadata.refresh.interval.ms": 500}
+        consumer = confluent_kafka.Consumer({"bootstrap.servers": cluster.kafka} | config)
+
+        def poll():
+            return [it.value() for it in consumer.consume(100, 0.2) if not it.error()]
+
+    with contextlib.closing(consumer):
+        consumer.subscribe([topic])
+        yield poll
+
+
+@pytest.mark.parametrize("kind", ["classic", "consumer", "kafka-python"])
+def test_a_group_that_begins_at_the_end_reads_an_added_partition_from_its_start(cluster, new_topic, kind):
+    topic = new_topic()
+    with default_member(cluster, topic, kind) as poll:
+        until("a record", lambda: write(cluster, topic, [b"probe"]) or poll())
+    cluster.command("topic", "alter", topic, "--partitions", 2)
+    Confluent(cluster.kafka).produce(topic, [Record(value, partition=1) for value in values(100)])
+    with default_member(cluster, topic, kind) as poll:
+        assert take(100, lambda: [value for value in poll() if value != b"probe"]) == values(100)
+
+
 def test_a_late_commit_for_a_deleted_topic_is_rejected(cluster, new_topic):
     topic = new_topic()
-    change_leader(cluster, topic)
     write(cluster, topic, values(20))
     with contextlib.closing(Confluent(cluster.kafka).consumer(**{"group.id": topic})) as consumer:
         consumer.assign([confluent_kafka.TopicPartition(topic, 0, 0)])

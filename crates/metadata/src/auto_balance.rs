@@ -23,9 +23,7 @@ mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_types::{
-    BrokerId, LeaderEpoch, MetadataVersion, MoveReason, PartitionEpoch, TimestampMs, TopicPartition,
-};
+use highwater_types::{BrokerId, MetadataVersion, MoveReason, PartitionEpoch, TimestampMs, TopicPartition};
 
 pub use text::BalanceObstacle;
 
@@ -340,7 +338,7 @@ fn is_healthy(image: &ClusterImage, disks: &ClusterDisks, now: TimestampMs, sett
 fn has_new_leaders(image: &ClusterImage, now: TimestampMs) -> bool {
     let is_new = |state: &PartitionState| {
         let has_changed = state.changed_at.is_some_and(|at| is_within(TRAFFIC_SETTLE_MS, at, now));
-        has_changed && state.leader_epoch > LeaderEpoch::FIRST && state.partition_epoch > PartitionEpoch::FIRST
+        has_changed && state.leader_epoch > state.first_epoch && state.partition_epoch > PartitionEpoch::FIRST
     };
     image.partitions().any(|(_, state)| is_new(state))
 }

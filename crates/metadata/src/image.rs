@@ -374,11 +374,17 @@ impl ClusterImage {
         self.deleted_topics.values().rev().any(|deleted| *deleted == id)
     }
 
+    /// The leader epoch in which a topic with a new name begins. Many clients send epoch 0 for "unknown", so a commit
+    /// with that epoch could not be told from one in a later topic with the same name.
+    pub const NEW_TOPIC_EPOCH: LeaderEpoch = LeaderEpoch::new(1);
+
     /// Returns the leader epoch in which the partitions of a new topic begin: above those of a deleted topic with the
     /// same name. librdkafka identifies a topic by its name, and ignores metadata with a lower epoch than it knows.
+    ///
+    /// Only a topic whose name was used before begins above [`Self::NEW_TOPIC_EPOCH`].
     pub(crate) fn first_leader_epoch(&self, name: &TopicName) -> LeaderEpoch {
         let deleted = self.deleted_names.iter().find(|(deleted, _)| deleted == name);
-        deleted.map_or(LeaderEpoch::FIRST, |(_, epoch)| epoch.next())
+        deleted.map_or(Self::NEW_TOPIC_EPOCH, |(_, epoch)| Self::NEW_TOPIC_EPOCH.max(*epoch).next())
     }
 
     pub fn partition(&self, tp: TopicPartition) -> Option<&PartitionState> {

@@ -220,7 +220,10 @@ impl Coordinators {
 
     /// Asks the leaders of the partitions, this broker included, for their logs' ranges. Partitions whose leader does
     /// not respond are missing in the result.
-    async fn readable_logs(&self, wanted: BTreeSet<TopicPartition>) -> BTreeMap<TopicPartition, ReadableLog> {
+    pub(crate) async fn readable_logs(
+        &self,
+        wanted: BTreeSet<TopicPartition>,
+    ) -> BTreeMap<TopicPartition, ReadableLog> {
         let image = self.partitions.image();
         let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
         for tp in wanted {

@@ -1,7 +1,7 @@
 //! Requests about consumer groups: membership in the protocol of KIP-848 and in the classic one, offsets, and
 //! descriptions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_coordination::group::{
     CommittedOffset, DescribedGroup, Error, GroupKind, Heartbeat, HeartbeatReply, JoinReply, JoinRequest,
@@ -14,8 +14,8 @@ use highwater_metadata::ClusterImage;
 use highwater_replica::partition::Verification;
 use highwater_security::{CLUSTER_NAME, Operation, Relay, ResourceType};
 use highwater_types::{
-    BrokerId, ErrorCode, GROUPS_TOPIC, Generation, GroupId, HostPort, InstanceId, MemberEpoch, MemberId,
-    PUBLISHER_PREFIX, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition, TransactionalId,
+    BrokerId, ErrorCode, GROUPS_TOPIC, Generation, GroupId, HostPort, InstanceId, LeaderEpoch, MemberEpoch, MemberId,
+    Offset, PUBLISHER_PREFIX, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition, TransactionalId,
 };
 use tokio::time::Instant;
 
@@ -420,6 +420,7 @@ impl CoordinatorRequests {
             other => return Err(unexpected_response(&other)),
         };
         let mut permissions = self.access().topics(caller, Operation::Describe);
+        let image = self.partitions.image();
         let mut offsets = Vec::with_capacity(found.len());
         for (tp, committed) in found {
             // The caller did not name these topics, and must not learn that they exist.
@@ -427,13 +428,19 @@ impl CoordinatorRequests {
                 continue;
             }
             let committed = permissions.check(tp.topic).and_then(|()| committed.map_err(|Unstable| unstable()));
-            offsets.push((tp, committed));
+            offsets.push((tp, committed.map(|found| found.map(|found| without_impossible_epoch(&image, tp, found)))));
         }
         let mut errors = offsets.iter().filter_map(|(_, committed)| committed.as_ref().err());
         if let Some(error) = errors.find(|error| error.code == ErrorCode::UnstableOffsetCommit) {
             self.note_error(caller, ResourceKind::Group, group.as_str(), error);
         }
         Ok(FetchedOffsets { offsets, added_later })
+    }
+
+    /// Asks the leaders for the high watermarks of these partitions, without checking any permission. Leaves out those
+    /// whose leader does not respond.
+    pub async fn high_watermarks(&self, partitions: BTreeSet<TopicPartition>) -> BTreeMap<TopicPartition, Offset> {
+        self.coordinators.readable_logs(partitions).await.into_iter().map(|(tp, log)| (tp, log.end)).collect()
     }
 
     /// Deletes committed offsets of partitions that no member subscribes to.
@@ -544,6 +551,14 @@ fn end_reset(
 fn with_rejected(mut results: CommitResults, rejected: CommitResults) -> CommitResults {
     results.extend(rejected);
     results
+}
+
+/// Removes a leader epoch that no record of the partition has, such as the 0 that many applications commit for
+/// "unknown". A consumer would conclude that the log was truncated, and read it again from the start.
+fn without_impossible_epoch(image: &ClusterImage, tp: TopicPartition, committed: CommittedOffset) -> CommittedOffset {
+    let first_epoch = image.partition(tp).map_or(LeaderEpoch::FIRST, |state| state.first_epoch);
+    let is_impossible = (LeaderEpoch::FIRST..first_epoch).contains(&committed.leader_epoch);
+    if is_impossible { CommittedOffset { leader_epoch: LeaderEpoch::NONE, ..committed } } else { committed }
 }
 
 fn unstable() -> RequestError {

@@ -253,7 +253,7 @@ fn the_first_epoch_of_a_partition_is_above_those_of_a_deleted_topic_unless_it_ha
     delete(&mut cluster, "t");
     cluster.place("t", 1, 1).unwrap();
     cluster.alter(TIERED, 2).unwrap();
-    assert_eq!([epochs(&cluster, 0), epochs(&cluster, 1)], [(1, 1); 2]);
+    assert_eq!([epochs(&cluster, 0), epochs(&cluster, 1)], [(2, 2); 2]);
     delete(&mut cluster, "t");
     cluster.run(&restore("t", SOURCE, TIERED, false)).unwrap();
     assert_eq!(epochs(&cluster, 0).0, 0);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use highwater_metadata::*;
 use highwater_types::*;
@@ -62,9 +63,14 @@ impl Cluster {
     }
 
     /// Creates a cluster with a topic "t". Its only partition has replicas on all brokers, and broker 1 leads.
+    /// It begins in leader epoch 0 like a topic of release 0.7.0, so the epoch is the number of changes of its leader.
     pub fn with_topic(brokers: u32, configs: &[(&str, &str)]) -> Self {
         let mut cluster = Self::new(brokers);
         cluster.create("t", vec![(1..=brokers).map(b).collect()], configs).unwrap();
+        let id = cluster.topic_partition().topic;
+        let state = &mut Arc::make_mut(cluster.image.topics.get_mut(&id).unwrap()).partitions[0];
+        state.leader_epoch = LeaderEpoch::FIRST;
+        state.first_epoch = LeaderEpoch::FIRST;
         cluster
     }
 

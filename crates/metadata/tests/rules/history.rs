@@ -116,7 +116,7 @@ fn the_leader_epochs_of_a_topic_continue_above_those_of_a_deleted_one_with_its_n
         assert_eq!(cluster.partition().leader_epoch.get(), expected);
     }
     cluster.place("other", 1, 1).unwrap();
-    assert_eq!(cluster.image.topic_by_name("other").unwrap().partitions[0].leader_epoch.get(), 0);
+    assert_eq!(cluster.image.topic_by_name("other").unwrap().partitions[0].leader_epoch.get(), 1);
 }
 
 #[test]

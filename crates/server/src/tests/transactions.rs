@@ -155,7 +155,7 @@ async fn producers(node: &Node, tp: TopicPartition) -> Vec<v1::ProducerInfo> {
 
 /// Sends a commit marker, as a transaction coordinator in `coordinator_epoch` does.
 async fn send_marker(node: &Node, tp: TopicPartition, of: Producer, coordinator_epoch: i32) -> Option<v1::Error> {
-    let to = MarkerPartition { topic_id: topic_id_bytes(tp.topic), partition: tp.partition.get(), leader_epoch: 0 };
+    let to = MarkerPartition { topic_id: topic_id_bytes(tp.topic), partition: tp.partition.get(), leader_epoch: 1 };
     let marker = TransactionMarker {
         producer_id: of.producer_id,
         producer_epoch: of.producer_epoch,

@@ -96,7 +96,7 @@ impl Replayer {
     /// Continues like a consumer whose last record is from the previous leader epoch, and was truncated since.
     async fn resume_diverged(&self, partition: PartitionName, position: Position) {
         let leader_epoch = LeaderEpoch::new(position.leader_epoch.get() - 1);
-        if leader_epoch > LeaderEpoch::NONE
+        if leader_epoch > LeaderEpoch::FIRST
             && self.read(&partition, StartAt::Position(Position { leader_epoch, ..position })).await.is_ok()
         {
             self.history.record(Event::DivergenceMissed { partition, offset: position.offset, leader_epoch });

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_broker::requests::{CommitOffsets, CommitResults, FetchOffsets, names};
+use highwater_broker::requests::{CommitOffsets, CommitResults, FetchOffsets, FetchedOffsets, names};
 use highwater_coordination::group::{self, CommittedOffset};
 use highwater_metadata::ClusterImage;
 use highwater_security::Operation;
@@ -16,7 +16,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::topics::{partition, resolve};
 use super::super::{Call, CloseConnection, Handler};
-use super::late_commits::is_in_deleted_topic;
+use super::late_commits::{Origin, origin};
 use super::{str_bytes, string_or_empty};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int8, int32, int32s, int64, text as string};
@@ -86,8 +86,10 @@ impl RequestedOffset<'_> {
 pub(crate) struct OffsetsToCommit {
     /// The error for a position in a deleted topic whose name another topic has now.
     late_error: ResponseError,
-    /// The offsets that the coordinator is asked to commit: those of topics that exist.
-    pub offsets: Vec<group::OffsetCommit>,
+    /// The offsets of topics that exist.
+    offsets: Vec<group::OffsetCommit>,
+    /// The partitions whose offsets may belong to a deleted topic.
+    rejected: RejectedPartitions,
     /// All partitions of the request, for the response. `Err`: the topic does not exist, or is forbidden.
     partitions: ByTopic<(i32, Result<TopicPartition, ResponseError>)>,
 }
@@ -95,7 +97,7 @@ pub(crate) struct OffsetsToCommit {
 impl OffsetsToCommit {
     /// Clients must neither retry `late_error`, because it is permanent, nor take it for a fatal one.
     pub(crate) const fn new(late_error: ResponseError) -> Self {
-        Self { late_error, offsets: Vec::new(), partitions: Vec::new() }
+        Self { late_error, offsets: Vec::new(), rejected: RejectedPartitions::new(), partitions: Vec::new() }
     }
 
     /// Adds the partitions of a topic.
@@ -107,36 +109,63 @@ impl OffsetsToCommit {
         partitions: impl Iterator<Item = RequestedOffset<'a>>,
     ) {
         let add = |it: RequestedOffset<'_>| {
-            let partition = find_partition(call, image, Operation::Read, topic, it.index).and_then(|tp| {
-                let commit = it.to_commit(tp);
-                let first_epoch = image.partition(tp).map_or(LeaderEpoch::FIRST, |state| state.first_epoch);
-                if is_in_deleted_topic((commit.offset, commit.leader_epoch), first_epoch) {
-                    if let Some(held_back) = call.listener.client_warnings.admit() {
-                        tracing::warn!(
-                            topic = topic.as_str(),
-                            partition = it.index,
-                            leader_epoch = it.leader_epoch,
-                            client_id = call.client_id.as_deref(),
-                            held_back,
-                            "rejected a commit whose leader epoch is that of a deleted topic with this name"
-                        );
-                    }
-                    return Err(self.late_error);
-                }
-                self.offsets.push(commit);
-                Ok(tp)
-            });
+            let partition = find_partition(call, image, Operation::Read, topic, it.index);
+            self.offsets.extend(partition.map(|tp| it.to_commit(tp)));
             (it.index, partition)
         };
         self.partitions.push((topic.clone(), partitions.map(add).collect()));
     }
 
+    /// Returns the offsets that the coordinator is asked to commit. Rejects those that belong to a deleted topic.
+    pub(crate) async fn take_offsets(&mut self, call: &Call, image: &ClusterImage) -> Vec<group::OffsetCommit> {
+        let origin_of = |commit: &group::OffsetCommit| {
+            let first_epoch = image.partition(commit.partition).map_or(LeaderEpoch::FIRST, |state| state.first_epoch);
+            origin((commit.offset, commit.leader_epoch), first_epoch)
+        };
+        let mut offsets = std::mem::take(&mut self.offsets);
+        let unknown = offsets.iter().filter(|commit| origin_of(commit) == Origin::Unknown);
+        let ends =
+            call.listener.api.coordinator.high_watermarks(unknown.map(|commit| commit.partition).collect()).await;
+        offsets.retain(|commit| {
+            let error = match (origin_of(commit), ends.get(&commit.partition)) {
+                (Origin::CurrentTopic, _) => return true,
+                (Origin::Unknown, Some(end)) if commit.offset <= *end => return true,
+                // The partition's leader has not responded. Clients retry after this error.
+                (Origin::Unknown, None) => ResponseError::CoordinatorLoadInProgress,
+                (Origin::Unknown | Origin::DeletedTopic, _) => {
+                    log_late_commit(call, image, commit);
+                    self.late_error
+                }
+            };
+            self.rejected.insert(commit.partition, error);
+            false
+        });
+        offsets
+    }
+
     /// Returns the index and the error code of each partition of the request. `result` is that of the coordinator.
     pub(crate) fn error_codes(self, result: &Result<RejectedPartitions, ResponseError>) -> ByTopic<(i32, i16)> {
-        let with_code = |(index, partition)| (index, partition_error_code(partition, result));
+        let with_code = |(index, partition): (i32, Result<TopicPartition, ResponseError>)| {
+            let partition = partition.and_then(|tp| self.rejected.get(&tp).map_or(Ok(tp), |error| Err(*error)));
+            (index, partition_error_code(partition, result))
+        };
         let of_topic =
             |(topic, partitions): (TopicName, Vec<_>)| (topic, partitions.into_iter().map(with_code).collect());
         self.partitions.into_iter().map(of_topic).collect()
+    }
+}
+
+fn log_late_commit(call: &Call, image: &ClusterImage, commit: &group::OffsetCommit) {
+    if let Some(held_back) = call.listener.client_warnings.admit() {
+        tracing::warn!(
+            topic = image.topic(commit.partition.topic).map(|topic| topic.name.as_str()),
+            partition = commit.partition.partition.get(),
+            offset = commit.offset.get(),
+            leader_epoch = commit.leader_epoch.get(),
+            client_id = call.client_id.as_deref(),
+            held_back,
+            "rejected a commit of a position in a deleted topic with this name"
+        );
     }
 }
 
@@ -184,7 +213,7 @@ impl Handler for OffsetCommit {
             });
             to_commit.add(call, &image, &topic.name, requested);
         }
-        let offsets = std::mem::take(&mut to_commit.offsets);
+        let offsets = to_commit.take_offsets(call, &image).await;
         let committed = async {
             let commit = CommitOffsets {
                 group: names::any_group_id(&request.group_id)?,
@@ -334,10 +363,10 @@ async fn fetch(call: &Call, query: OffsetQuery) -> Result<ByTopic<PartitionOffse
             require_stable: query.require_stable,
             member: names::reading_member(&query.member.0, query.member.1)?,
         };
-        Ok::<_, RequestError>(call.listener.api.coordinator.fetch_offsets(&call.caller(), fetch).await?.offsets)
+        call.listener.api.coordinator.fetch_offsets(&call.caller(), fetch).await
     };
-    let offsets = match fetched.await {
-        Ok(offsets) => offsets,
+    let FetchedOffsets { offsets, added_later } = match fetched.await {
+        Ok(fetched) => fetched,
         Err(error) => {
             let error = match error::from_coordinator_error(&error) {
                 // OffsetFetch has no error for generations.
@@ -350,8 +379,13 @@ async fn fetch(call: &Call, query: OffsetQuery) -> Result<ByTopic<PartitionOffse
     let Some(topics) = query.topics else { return Ok(by_topic(&image, &offsets)) };
     let found: BTreeMap<_, _> = offsets.into_iter().collect();
     let of_topic = |(name, indexes): (TopicName, Vec<i32>)| {
-        let offset_of = |index: i32| match find(&name, index).map(|tp| found.get(&tp)) {
-            Ok(Some(committed)) => PartitionOffset::new(index, committed),
+        let offset_of = |index: i32| match find(&name, index).map(|tp| found.get_key_value(&tp)) {
+            // Without an offset, a consumer would begin at the end, and skip what was written before it noticed the
+            // partition.
+            Ok(Some((tp, Ok(None)))) if added_later.contains(tp) => {
+                PartitionOffset { offset: 0, ..PartitionOffset::none(index) }
+            }
+            Ok(Some((_, committed))) => PartitionOffset::new(index, committed),
             // A topic that does not exist has no offsets.
             Ok(None) | Err(ResponseError::UnknownTopicOrPartition) => PartitionOffset::none(index),
             Err(error) => PartitionOffset { error: error.code(), ..PartitionOffset::none(index) },

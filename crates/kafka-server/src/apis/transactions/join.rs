@@ -191,7 +191,7 @@ impl Handler for TxnOffsetCommit {
             });
             to_commit.add(call, &image, &topic.name, requested);
         }
-        let offsets = std::mem::take(&mut to_commit.offsets);
+        let offsets = to_commit.take_offsets(call, &image).await;
         let committed = async {
             let commit = CommitOffsets {
                 group: names::group_id(&request.group_id)?,

@@ -150,7 +150,7 @@ fn traffic_counts_only_once_the_leaders_are_the_same_for_some_minutes() {
     let disks = empty_disks(&cluster.image);
     let topic = cluster.topic_partition().topic;
     let topic = Arc::make_mut(cluster.image.topics.get_mut(&topic).unwrap());
-    topic.partitions[0].leader_epoch = LeaderEpoch::FIRST.next();
+    topic.partitions[0].leader_epoch = topic.partitions[0].leader_epoch.next();
     topic.partitions[0].partition_epoch = topic.partitions[0].partition_epoch.next();
     topic.partitions[0].changed_at = Some(NOW);
     let mut balancer = AutoBalancer::default();

@@ -33,7 +33,7 @@ async fn everything_is_read_in_order_and_the_position_follows() {
     assert_eq!(at(&consumer), 0);
     let first = soon(consumer.poll(Duration::from_secs(10))).await.unwrap();
     assert_eq!(first.len(), 7);
-    assert_eq!((at(&consumer), first[6].leader_epoch), (7, LeaderEpoch::FIRST));
+    assert_eq!((at(&consumer), first[6].leader_epoch), (7, LeaderEpoch::new(1)));
     expect(&mut consumer, 7, 993).await;
     assert_eq!(at(&consumer), 1000);
     assert!(consumer.poll(Duration::from_millis(20)).await.unwrap().is_empty());
