@@ -20,6 +20,24 @@ fn offsets(text: &str) -> Vec<(i64, Option<i64>, i64)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_with_another_number_of_partitions_splits_no_key() {
+    let fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
+    let lines = |value: &str| (0..20).map(|key| format!("{key}:{value}\n")).collect::<Vec<_>>().concat();
+    succeeds(&at, "topic create original -p 3", "");
+    succeeds(&at, "produce original -k :", &lines("old"));
+    let export = succeeds(&at, "consume original --until-end --format json", "");
+    for (topic, count) in [("wider", 5), ("narrower", 2)] {
+        succeeds(&at, &format!("topic create {topic} -p {count}"), "");
+        succeeds(&at, &format!("produce {topic} --format json"), &export);
+        succeeds(&at, &format!("produce {topic} -k :"), &lines("new"));
+        let places = succeeds(&at, &format!("consume {topic} --until-end --format %k/%p"), "");
+        let distinct: std::collections::BTreeSet<&str> = places.lines().collect();
+        assert_eq!((places.lines().count(), distinct.len()), (40, 20), "{topic}: {places}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_are_copied_between_topics_and_read_from_the_end() {
     let fixture = Fixture::new().await;
     let at = fixture.cluster.bootstrap();

@@ -124,6 +124,7 @@ impl Consume {
         let mut printer = Printer::new(self)?;
         let client = self.connect.connect().await?;
         report_connection_loss(&client);
+        printer.client = Some(client.clone());
         let consumed = match &self.group {
             Some(group) => Box::pin(group::consume(self, &client, group, &mut printer)).await,
             None => Box::pin(self.consume(&client, &mut printer)).await,

@@ -2,7 +2,7 @@
 
 use std::io::{BufWriter, Stdout, Write as _};
 
-use highwater_client::ConsumerRecord;
+use highwater_client::{Client, ConsumerRecord};
 use highwater_record_tools::{RecordDecoder, RecordFilter, RecordFormat, RecordSearch};
 use highwater_types::words::printable;
 
@@ -12,6 +12,8 @@ use crate::output::print_message;
 
 pub struct Printer<'a> {
     pub search: RecordSearch,
+    /// The source of the partition counts in JSON. `None` until the command has connected.
+    pub client: Option<Client>,
     format: &'a RecordFormat,
     out: BufWriter<Stdout>,
     has_reported_failure: bool,
@@ -24,6 +26,7 @@ impl<'a> Printer<'a> {
         filter.plain_text_notes().iter().for_each(|note| print_note(note));
         Ok(Self {
             search: RecordSearch::new(decoder.map_err(Failure::usage)?, filter),
+            client: None,
             format: &args.format,
             out: BufWriter::with_capacity(256 << 10, std::io::stdout()),
             has_reported_failure: false,
@@ -33,14 +36,22 @@ impl<'a> Printer<'a> {
     /// Prints a record if it matches. Returns whether it does.
     pub async fn print_if_matching(&mut self, record: &ConsumerRecord) -> Outcome<bool> {
         let Some(found) = self.search.find(record).await else { return Ok(false) };
-        self.format.write(&mut self.out, &found)?;
+        let partition_count = self.partition_count(record);
+        self.format.export(&mut self.out, &found, partition_count)?;
         Ok(true)
     }
 
     /// Prints a record that a scan with this printer's search has found.
     pub async fn print_found(&mut self, record: &ConsumerRecord) -> Outcome {
         let found = self.search.decode_found(record).await;
-        Ok(self.format.write(&mut self.out, &found)?)
+        let partition_count = self.partition_count(record);
+        Ok(self.format.export(&mut self.out, &found, partition_count)?)
+    }
+
+    /// Returns the number of partitions of the record's topic, if the format prints it.
+    fn partition_count(&self, record: &ConsumerRecord) -> Option<usize> {
+        let client = self.client.as_ref().filter(|_| matches!(self.format, RecordFormat::Json))?;
+        client.metadata().topic(record.topic.as_str()).map(|topic| topic.partitions.len())
     }
 
     /// Writes the printed records out. Reports the first one that could not be decoded, because the command may never
