@@ -384,6 +384,17 @@ def check_download(cluster):
     assert contents[0] == contents[1]
 
 
+def check_long_download(cluster):
+    """A download has all records, and those of a partition in their order."""
+    values = [str(number) for number in range(10_500)]
+    cluster.command("topic", "create", "long", "--partitions", "2")
+    cluster.command("produce", "long", "--partition", "1", stdin="\n".join(values))
+    with urllib.request.urlopen(cluster.url + "/topics/long/records.jsonl") as response:
+        downloaded = [json.loads(line)["value"] for line in response]
+    assert downloaded == values, len(downloaded)
+    cluster.command("topic", "delete", "long", "--yes")
+
+
 def check_rejections(cluster):
     """Other sites can't use the console through a browser."""
 
@@ -454,6 +465,7 @@ def main():
             check_settings(browser, cluster)
             check_search_command(browser, cluster)
             check_download(cluster)
+            check_long_download(cluster)
             check_transactions(cluster)
             check_reset(browser, cluster)
             check_rejections(cluster)

@@ -4,17 +4,23 @@
 //! partition's records have the order of their offsets, so that `highwater produce` restores the order of each key.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use highwater_client::ConsumerRecord;
 use highwater_record_tools::{RecordFormat, RecordSearch, StartPosition};
 use highwater_types::{Offset, PartitionId, TopicId};
 use tokio::task::yield_now;
+use tokio::time::{Instant, sleep};
 
 use super::quota::ViewerQuota;
 use super::read::{DOWNLOAD_LIMITS, RecordRequest, RecordsRead, decoder};
 use crate::context::PageContext;
 use crate::params::{Params, parse_offsets};
 use crate::problem::Problem;
+
+/// A download fails if it does not advance for this long. That exceeds the default timeout of a transaction.
+const STALL_MAX: Duration = Duration::from_secs(90);
+const STALL_PAUSE: Duration = Duration::from_millis(200);
 
 /// The records of a partition that are not read yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,17 +31,18 @@ struct Unread {
 }
 
 impl Unread {
-    /// Returns what is left after `read`. Fails if the read has not advanced.
-    fn after(self, read: &RecordsRead) -> Result<Option<Self>, Problem> {
-        if !read.unreadable.is_empty() {
-            read.check_readable()?;
-        }
+    /// Returns what is left after `read`. That is `self` after a timeout, or in front of an open transaction.
+    fn after(self, read: &RecordsRead) -> Option<Self> {
         let next = read.next_place.as_deref().and_then(|place| parse_offsets(place).remove(&self.partition));
-        let Some(from) = next.filter(|next| *next < self.end).map(StartPosition::Offset) else { return Ok(None) };
-        if from == self.from {
-            return Err(Problem::later(format!("The read of partition {} timed out. Try again.", self.partition)));
-        }
-        Ok(Some(Self { from, ..self }))
+        let open = read.held_back.iter().find(|(partition, _)| *partition == self.partition).map(|(_, at)| *at);
+        let at = next.or(open).filter(|at| *at < self.end)?;
+        let from = match self.from {
+            StartPosition::Offset(from) => StartPosition::Offset(at.max(from)),
+            // The first record of that time may lie behind the open transaction.
+            from if next.is_none() && read.read_records == 0 => from,
+            _ => StartPosition::Offset(at),
+        };
+        Some(Self { from, ..self })
     }
 }
 
@@ -47,6 +54,8 @@ pub struct Download {
     request: RecordRequest,
     search: RecordSearch,
     unread: VecDeque<Unread>,
+    /// Since when the reads have not advanced.
+    stalled_since: Option<Instant>,
     /// The records that were read and not returned yet.
     records: std::vec::IntoIter<ConsumerRecord>,
 }
@@ -74,6 +83,7 @@ impl Download {
             search: request.search(&context)?,
             topic_id: state.id,
             partition_count: state.partitions.len(),
+            stalled_since: None,
             records: Vec::new().into_iter(),
             context,
             topic,
@@ -108,7 +118,18 @@ impl Download {
         if self.context.topic(&self.topic)?.id != self.topic_id {
             return Err(Problem::conflict(format!("Topic `{}` was deleted during the download.", self.topic)));
         }
-        if let Some(rest) = unread.after(&read)? {
+        if !read.unreadable.is_empty() {
+            read.check_readable()?;
+        }
+        let rest = unread.after(&read);
+        if rest != Some(unread) {
+            self.stalled_since = None;
+        } else if self.stalled_since.get_or_insert_with(Instant::now).elapsed() < STALL_MAX {
+            sleep(STALL_PAUSE).await;
+        } else {
+            return Err(Problem::later(format!("The read of partition {} timed out.", unread.partition)));
+        }
+        if let Some(rest) = rest {
             self.unread.push_front(rest);
         }
         read.records.retain(|record| record.offset < unread.end);
@@ -122,15 +143,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_is_read_up_to_its_first_end_and_a_stall_is_not_taken_for_that() {
+    fn a_partition_is_read_up_to_its_first_end_also_behind_an_open_transaction() {
         let from = |offset| StartPosition::Offset(Offset::new(offset));
         let unread = Unread { partition: PartitionId::new(2), from: from(5), end: Offset::new(20_000) };
-        let next = |place: Option<&str>| {
-            let read = RecordsRead { next_place: place.map(str::to_owned), ..RecordsRead::default() };
-            unread.after(&read).map(|rest| rest.map(|rest| rest.from))
+        let next = |place: Option<&str>, open: Option<i64>| {
+            let held_back = open.into_iter().map(|at| (unread.partition, Offset::new(at))).collect();
+            let read = RecordsRead { next_place: place.map(str::to_owned), held_back, ..RecordsRead::default() };
+            unread.after(&read).map(|rest| rest.from)
         };
-        assert_eq!(next(Some("2:10005")), Ok(Some(from(10_005))));
-        assert_eq!([next(None), next(Some("2:20000"))], [Ok(None), Ok(None)]);
-        assert!(next(Some("2:5")).is_err());
+        assert_eq!(next(Some("2:10005"), Some(15_000)), Some(from(10_005)));
+        assert_eq!([next(None, Some(7)), next(None, Some(3))], [Some(from(7)), Some(from(5))]);
+        assert_eq!([next(None, None), next(Some("2:20000"), None), next(None, Some(20_000))], [None; 3]);
     }
 }
