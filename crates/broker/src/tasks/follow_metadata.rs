@@ -5,6 +5,8 @@
 //! - Images from before this process's registration are skipped. In those, an earlier process of this broker may lead.
 //! - A metadata version is reported as applied only after all partitions have applied it, and after the unusable ones
 //!   were reported. The controller may let this broker lead from then on.
+//! - The version is also on disk by then, unless a disk is stalled. So a broker that crashes after a command has
+//!   succeeded can still tell the controllers that they must not lose it.
 //! - The broker is never unfenced unless each of its data directories says that it is in use in this run. At the next
 //!   start, a data directory that does not say so would count as an older backup, and its logs as lost.
 //! - A stop does not interrupt an image. So the shutdown closes every log that was opened, and the next start misses
@@ -16,7 +18,10 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use highwater_replica::{Partitions, ReplicaFaults, Throttles, every};
 use highwater_storage::run_on;
+use highwater_types::MetadataVersion;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::controller_link::ClusterLink;
 use crate::error::{Fatal, FatalSignal};
@@ -24,6 +29,8 @@ use crate::quotas::QuotaMeter;
 
 /// Interval at which reported faults are checked again. Corruption ends without notice when its records are deleted.
 const FAULTS_PERIOD: Duration = Duration::from_secs(1);
+/// The longest wait for the write of a metadata version. One stalled disk must not keep the broker fenced.
+const REMEMBER_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(
     partitions: Arc<Partitions>,
@@ -41,6 +48,8 @@ pub(crate) async fn run(
     let mut has_begun = false;
     let mut faults = ReplicaFaults::default();
     let mut faults_due = every(FAULTS_PERIOD);
+    let (applied, to_report) = watch::channel(MetadataVersion::ZERO);
+    let _reporter = AbortOnDropHandle::new(tokio::spawn(report_applied(partitions.clone(), link.clone(), to_report)));
     loop {
         tokio::select! {
             biased;
@@ -68,7 +77,7 @@ pub(crate) async fn run(
                 }
                 report_partitions(&partitions, &faults, &link);
                 if partitions.logs_being_created() == 0 {
-                    link.set_applied(step.image.version);
+                    applied.send_replace(step.image.version);
                 }
             }
             () = partitions.unusable_changed().notified() => {
@@ -83,6 +92,15 @@ pub(crate) async fn run(
     }
     if partitions.logs_being_created() > 0 {
         partitions.apply(&partitions.image(), || false).await;
+    }
+}
+
+/// Reports each applied version once it is on disk. The next image is applied meanwhile, so no failover waits for that.
+async fn report_applied(partitions: Arc<Partitions>, link: ClusterLink, mut applied: watch::Receiver<MetadataVersion>) {
+    while applied.changed().await.is_ok() {
+        let version = *applied.borrow_and_update();
+        let _ = tokio::time::timeout(REMEMBER_TIMEOUT, partitions.wait_until_metadata_is_remembered(version)).await;
+        link.set_applied(version);
     }
 }
 

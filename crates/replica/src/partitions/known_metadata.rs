@@ -1,7 +1,8 @@
 //! Remembers in the data directories which metadata this broker has applied.
 //!
 //! The next process registers with it. If the controllers do not have that history, their metadata was restored from
-//! an older copy, and does not know which replicas have the committed records (T53).
+//! an older copy, and does not know which replicas have the committed records (T53). Controllers that have restarted
+//! also elect no leader that lacks it.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use highwater_metadata::MetadataHistory;
 use highwater_storage::{DataDir, SlotFile, run_on};
 use highwater_types::MetadataVersion;
+use tokio::sync::watch;
 
 use super::Partitions;
 
@@ -17,6 +19,8 @@ const FILE_NAME: &str = "known-metadata";
 /// The files that remember the metadata, one in each data directory.
 pub(super) struct MetadataMemory {
     files: Mutex<Vec<(Arc<DataDir>, SlotFile)>>,
+    /// The version of the last write that has ended.
+    written: watch::Sender<MetadataVersion>,
 }
 
 impl MetadataMemory {
@@ -44,7 +48,7 @@ impl MetadataMemory {
                 }
             }
         }
-        (Arc::new(Self { files: Mutex::new(files) }), known)
+        (Arc::new(Self { files: Mutex::new(files), written: watch::Sender::default() }), known)
     }
 
     /// Writes `history` durably to all files. Blocks.
@@ -74,5 +78,12 @@ impl Partitions {
         let history = image.history();
         // An error here means that the disk is gone. The file on it can't be written then.
         let _ = run_on(&**dir.data_dir.disk(), move || memory.write(&history)).await;
+        self.known_metadata.written.send_replace(image.version);
+    }
+
+    /// Waits until every data directory that can be written remembers `version`, or a later one.
+    pub async fn wait_until_metadata_is_remembered(&self, version: MetadataVersion) {
+        // The sender lives as long as `self`.
+        let _ = self.known_metadata.written.subscribe().wait_for(|written| *written >= version).await;
     }
 }
