@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::config::ControllerConfig;
 use crate::eligibility::VoterEligibility;
 use crate::raft::network::Peers;
+use crate::raft::witnesses::Testimony;
 use crate::raft::{ControllerNode, LogId, LogStore, Raft};
 
 /// The time after which missing responses are logged. While a cluster starts, some controllers always respond
@@ -27,15 +28,25 @@ use crate::raft::{ControllerNode, LogId, LogStore, Raft};
 const QUIET: Duration = Duration::from_secs(2);
 
 /// Asks another controller what metadata it has.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct LogSummaryRequest {}
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct LogSummaryRequest {
+    /// Metadata that a broker has seen, and that the sender lacks.
+    #[serde(default)]
+    pub missing: Option<Testimony>,
+}
 
 /// The metadata that a controller has.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogSummary {
     pub last_log_id: Option<LogId>,
     /// The id of its cluster. Empty: none, or not known yet.
     pub cluster_id: String,
+    /// The controller does not lead, or no majority has followed it within the lease.
+    #[serde(default)]
+    pub lacks_quorum: bool,
+    /// A broker has seen metadata that the controller's log lacks.
+    #[serde(default)]
+    pub lacks_metadata: bool,
 }
 
 impl LogSummary {
@@ -143,7 +154,8 @@ impl Bootstrapper {
         loop {
             let others = voters.iter().filter(|(id, _)| **id != self.config.settings.id.get());
             let asked = others.map(|(id, node)| async move {
-                let response = self.peers.log_summary(*id, node, LogSummaryRequest {}, self.config.lease()).await;
+                let response =
+                    self.peers.log_summary(*id, node, LogSummaryRequest::default(), self.config.lease()).await;
                 (ControllerId::new(*id), response.map_err(|error| error.to_string()))
             });
             let responses: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
@@ -174,7 +186,7 @@ mod tests {
 
     fn knows(index: Option<u64>, cluster_id: &str) -> Result<LogSummary, String> {
         let last_log_id = index.map(|index| crate::raft::log_id(1, 1, index));
-        Ok(LogSummary { last_log_id, cluster_id: cluster_id.to_owned() })
+        Ok(LogSummary { last_log_id, cluster_id: cluster_id.to_owned(), ..LogSummary::default() })
     }
 
     fn decision(responses: [Result<LogSummary, String>; 2]) -> BootstrapDecision {

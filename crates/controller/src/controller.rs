@@ -27,6 +27,7 @@ use crate::error::StartError;
 use crate::listening::grpc_connections;
 use crate::membership::{Membership, keep_addresses};
 use crate::progress::ControllerProgress;
+use crate::raft::divergence::Divergence;
 use crate::raft::election::hand_over;
 use crate::raft::network::Peers;
 use crate::raft::node::RaftNode;
@@ -127,6 +128,7 @@ impl Controller {
             balancer_pause: balancer_pause.subscribe(),
             isolated_broker: isolated_broker.subscribe(),
             membership: membership.clone(),
+            witnesses: node.witnesses.clone(),
             connections: AtomicU64::new(0),
             applied_versions: AppliedVersions::default(),
             clocks: clocks.clone(),
@@ -159,7 +161,7 @@ impl Controller {
             tokio::spawn(node.eligibility.clone().wait_until_complete(node.raft.clone())),
             tokio::spawn(keep_addresses(membership, Arc::clone(&node.peers))),
         ];
-        let RaftNode { raft, peers, applied, eligibility, .. } = node;
+        let RaftNode { raft, peers, applied, eligibility, divergence, .. } = node;
         Ok(ControllerHandle {
             id: me,
             port,
@@ -167,6 +169,7 @@ impl Controller {
             peers,
             applied,
             eligibility,
+            divergence,
             role: role_seen,
             stop,
             active: Some(tokio::spawn(active.run())),
@@ -233,6 +236,7 @@ pub struct ControllerHandle {
     peers: Arc<Peers>,
     applied: AppliedState,
     eligibility: VoterEligibility,
+    divergence: Arc<Divergence>,
     role: watch::Receiver<Role>,
     stop: watch::Sender<bool>,
     active: Option<JoinHandle<()>>,
@@ -286,10 +290,11 @@ impl ControllerHandle {
     pub async fn failed(&self) -> String {
         let mut metrics = self.raft.metrics();
         let stopped = "the controller has stopped".to_owned();
-        match metrics.wait_until(|metrics| metrics.running_state.is_err()).await {
+        let reason = match metrics.wait_until(|metrics| metrics.running_state.is_err()).await {
             Ok(metrics) => metrics.running_state.as_ref().err().map_or(stopped, ToString::to_string),
             Err(_) => stopped,
-        }
+        };
+        self.divergence.stop_reason().unwrap_or(reason)
     }
 
     /// Returns where this controller's Raft log stands, for tests and diagnosis.

@@ -267,7 +267,7 @@ mod tests {
         config.settings.id = ControllerId::new(1);
         let (log, machine) = raft::open(Arc::new(MemStore::default())).await.unwrap();
         let peers = Arc::new(Peers::new(&config, Env::real().net, machine.applied()));
-        let network = Network::new(Arc::clone(&peers), &config);
+        let network = Network::new(Arc::clone(&peers), Arc::default(), &config);
         let options = openraft::Config { enable_elect: false, ..openraft::Config::default() };
         let raft = Raft::new(1, Arc::new(options), network, log, machine).await.unwrap();
         let node = |id: &u64| (*id, ControllerNode { host: "127.0.0.1".to_owned(), port: *id as u16 });

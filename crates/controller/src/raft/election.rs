@@ -5,19 +5,21 @@
 //! - **Pre-vote** (Raft dissertation, 9.6; KIP-996; T20): a controller begins a new term only if a quorum
 //!   agrees that the leader is silent. So a controller that was cut off does not disturb the others when it
 //!   returns.
+//! - **[Witnesses](super::witnesses)**: the pre-vote of a controller that has not caught up since its start counts only
+//!   for a log that has what the brokers have seen.
 //! - **A new random timeout for each attempt**, from a generator with a seed, so that simulations can be
 //!   repeated.
 //! - **Hand-over**: a leader that stops names its successor, so that the others do not have to wait for the
 //!   election timeout.
 
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use highwater_env::Entropy;
+use highwater_env::{Entropy, LogLimiter};
 use openraft::rt::WatchReceiver;
 use openraft::{Instant as _, Membership, ServerState};
 use serde::{Deserialize, Serialize};
@@ -26,11 +28,14 @@ use tokio::time::Instant;
 
 use super::keep_alive::KeepAliveRequest;
 use super::network::Peers;
+use super::witnesses::{Assurance, Testimony, Witnesses};
 use super::{ControllerNode, LogId, LogStore, Metrics, Raft, Vote};
 use crate::eligibility::VoterEligibility;
 
 const CHECKS_PER_HEARTBEAT: u64 = 3;
 const CHECKS_PER_KEEP_ALIVE: u32 = 2;
+/// The time without a leader after which a wait for brokers or other controllers is logged.
+const QUIET: Duration = Duration::from_secs(2);
 
 /// The time at which this controller last heard from a leader. Clones share it.
 #[derive(Clone)]
@@ -61,6 +66,14 @@ pub(crate) struct PreVoteRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PreVoteResponse {
     pub granted: bool,
+    /// The voter can be elected, and has a newer log than the candidate. `None`: the voter is of 0.7.0.
+    #[serde(default)]
+    pub is_ahead: Option<bool>,
+    #[serde(default)]
+    pub assurance: Assurance,
+    /// Metadata that a broker has seen, and that the voter lacks.
+    #[serde(default)]
+    pub missing: Option<Testimony>,
 }
 
 /// Sent by a leader that stops. After the first of these messages the leader commits nothing more.
@@ -82,6 +95,8 @@ pub(crate) struct Elections {
     pub log: LogStore,
     pub peers: Arc<Peers>,
     pub eligibility: VoterEligibility,
+    pub witnesses: Witnesses,
+    pub warnings: LogLimiter,
     pub contact: LeaderContact,
     pub entropy: Arc<dyn Entropy>,
     /// A leader counts as dead after a silence of a random length between these two. The shorter one is the lease,
@@ -105,6 +120,9 @@ impl Elections {
             let now = metrics.borrow_watched().clone();
             if now.running_state.is_err() {
                 return;
+            }
+            if has_caught_up(&self.eligibility, &now) {
+                self.witnesses.note_caught_up();
             }
             let membership = now.membership_config.membership();
             if check.is_multiple_of(CHECKS_PER_KEEP_ALIVE.into()) {
@@ -168,9 +186,10 @@ impl Elections {
         self.timeout_min + Duration::from_millis(self.entropy.below(span.max(1)))
     }
 
-    /// Asks the other voters for a pre-vote. Returns whether a quorum agrees to an election.
+    /// Asks the other voters for a pre-vote. Returns whether a quorum agrees to an election, and no newer metadata is
+    /// to be waited for.
     async fn pre_vote(&self, now: &Metrics, membership: &Membership<u64, ControllerNode>) -> bool {
-        let mut granted = BTreeSet::from([self.me]);
+        let mut granted = BTreeMap::from([(self.me, self.witnesses.assurance())]);
         let request = PreVoteRequest { term: now.current_term, last_log_id: last_log_id(&self.raft) };
         tracing::debug!(controller = self.me, term = now.current_term, "the leader is silent; asking for pre-votes");
         let peers = membership.voter_ids().filter(|id| *id != self.me);
@@ -180,20 +199,67 @@ impl Elections {
                 let peers = Arc::clone(&self.peers);
                 let request = request.clone();
                 let deadline = self.call_timeout;
-                async move { (id, peers.pre_vote(id, &node, request, deadline).await) }
+                async move { (id, peers.pre_vote::<_, PreVoteResponse>(id, &node, request, deadline).await) }
             })
             .collect();
-        while !is_quorum(membership, &granted) {
-            match asked.next().await {
-                Some((id, Ok(PreVoteResponse { granted: true }))) => {
-                    granted.insert(id);
-                }
-                Some(_) => {}
-                None => return false,
+        let is_granted = |granted: &BTreeMap<u64, Assurance>, least: Assurance| {
+            is_quorum(membership, &granted.iter().filter(|(_, stated)| **stated >= least).map(|(id, _)| *id).collect())
+        };
+        // The voters that are silent, or have a newer log.
+        let mut awaited = BTreeSet::new();
+        while let Some((id, response)) = asked.next().await {
+            let Ok(response) = response else {
+                awaited.insert(id);
+                continue;
+            };
+            if response.is_ahead.unwrap_or(!response.granted) {
+                awaited.insert(id);
+            }
+            if response.granted {
+                granted.insert(id, response.assurance);
+            }
+            if let Some(testimony) = response.missing {
+                self.witnesses.note(testimony);
+            }
+            if is_granted(&granted, Assurance::CaughtUp)
+                || (is_granted(&granted, Assurance::BrokersHeard) && self.witnesses.missing().is_none())
+            {
+                return true;
             }
         }
-        true
+        let has_majority = is_granted(&granted, Assurance::AwaitsBrokers);
+        if has_majority && !awaited.is_empty() {
+            self.report_wait(&awaited);
+        }
+        has_majority && awaited.is_empty()
     }
+
+    /// Logs why this controller holds no election, although a majority would vote for it.
+    fn report_wait(&self, awaited: &BTreeSet<u64>) {
+        // While a cluster starts, some nodes are always late.
+        if self.contact.silence() < QUIET || self.warnings.admit().is_none() {
+            return;
+        }
+        match self.witnesses.missing() {
+            Some(Testimony { broker, history, .. }) => tracing::warn!(
+                controller = self.me, ?awaited, %broker, version = %history.version,
+                "no election is held, because a broker has seen metadata that this controller lacks: start the awaited \
+                 controllers. If their disks are lost, see docs/runbooks/rebuild-quorum.md"
+            ),
+            None => tracing::warn!(
+                controller = self.me,
+                ?awaited,
+                "no election is held until brokers have stated which metadata they have seen: start the brokers, or \
+                 the awaited controllers"
+            ),
+        }
+    }
+}
+
+/// Returns whether this controller has all committed metadata, as the leader or from it.
+pub(super) fn has_caught_up(eligibility: &VoterEligibility, now: &Metrics) -> bool {
+    let has_committed = now.last_applied.is_some_and(|id| id.leader_id == now.vote.leader_id);
+    (now.state == ServerState::Leader && has_committed) || eligibility.has_leaders_metadata(now)
 }
 
 /// Returns the time since this leader has sent the last message that a quorum has acknowledged.
@@ -234,6 +300,10 @@ pub(crate) async fn hand_over(me: u64, raft: &Raft, peers: &Peers, deadline: Dur
     let mut others: Vec<u64> = membership.voter_ids().filter(|id| *id != me).collect();
     others.sort_by_key(|id| std::cmp::Reverse((progress.get(id).copied().flatten(), std::cmp::Reverse(*id))));
     let Some(&successor) = others.first() else { return false };
+    // Only this controller has all committed entries, if another one has lost some of them.
+    if progress.get(&successor).copied().flatten() < now.last_applied {
+        return false;
+    }
     let request = HandOverRequest { term: now.current_term, successor };
     let call = async |id: u64| {
         let Some(node) = membership.get_node(&id) else { return false };

@@ -12,9 +12,9 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use highwater_metadata::UnsupportedLevel;
+use highwater_metadata::{ClusterImage, MetadataTerm, Record, UnsupportedLevel};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -47,6 +47,41 @@ impl RaftLog {
     fn last(&self) -> Option<LogId> {
         self.entries.last_key_value().map(|(_, (entry, _))| entry.log_id).or(self.purged)
     }
+
+    fn entry(&self, index: u64) -> Option<&Entry> {
+        self.entries.get(&index).map(|(entry, _)| entry)
+    }
+
+    /// Returns the last entry of this log that is known to be committed. All entries before it are committed too.
+    fn last_committed(&self) -> Option<LogId> {
+        let is_held = |id: &LogId| self.entry(id.index).is_some_and(|entry| entry.log_id == *id);
+        self.committed.filter(is_held).max(self.purged)
+    }
+
+    /// Returns whether no log can have both `id` and the committed entries of this one. In one log, the ids grow with
+    /// the index.
+    fn excludes(&self, id: LogId) -> bool {
+        let Some(committed) = self.last_committed() else { return false };
+        match self.entry(id.index).filter(|_| id.index <= committed.index) {
+            Some(own) => own.log_id != id,
+            None => id.cmp(&committed) != id.index.cmp(&committed.index),
+        }
+    }
+
+    /// Like [`Self::excludes`], but also for another change under the same id. The records themselves are not compared,
+    /// because a controller of an earlier release may have left out fields that it does not know.
+    fn excludes_entry(&self, entry: &Entry) -> bool {
+        let outline = |entry: &Entry| match &entry.payload {
+            EntryPayload::Normal(change) => Some((change.expected, change.expected_term, change.records.len())),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        };
+        let committed = self.entry(entry.log_id.index).filter(|own| Some(own.log_id) <= self.last_committed());
+        self.excludes(entry.log_id) || committed.is_some_and(|own| outline(own) != outline(entry))
+    }
+
+    fn has_later_vote_than(&self, leader: Vote) -> bool {
+        self.newest_vote.or(self.vote).is_some_and(|own| own.leader_id > leader.leader_id)
+    }
 }
 
 /// Looks for a feature level that is too high in an entry that can't be parsed. Such an entry is not corrupt: a later
@@ -62,6 +97,47 @@ impl LogStore {
     /// Returns the id of the last entry.
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.log().last()
+    }
+
+    /// Returns whether this controller has voted for, or followed, a later leader.
+    pub(super) fn has_later_vote_than(&self, leader: Vote) -> bool {
+        self.log().has_later_vote_than(leader)
+    }
+
+    /// Returns whether the log of `leader` can't have the entries that are committed here. That log is committed up to
+    /// `committed`, and has `entries` after `previous`. A leader that was replaced may have any uncommitted entries.
+    pub(super) fn is_contradicted_by(
+        &self,
+        leader: Vote,
+        committed: Option<LogId>,
+        previous: Option<LogId>,
+        entries: &[Entry],
+    ) -> bool {
+        let log = self.log();
+        let excludes = |id: Option<LogId>| id.is_some_and(|id| log.excludes(id));
+        let excludes_sent = || excludes(previous) || entries.iter().any(|entry| log.excludes_entry(entry));
+        excludes(committed) || (!log.has_later_vote_than(leader) && excludes_sent())
+    }
+
+    /// Returns an image with the version and the terms that `applied` has once the whole log is applied, and nothing
+    /// else.
+    pub(super) fn history_after(&self, applied: &ClusterImage) -> ClusterImage {
+        let mut end = ClusterImage::default();
+        end.version = applied.version;
+        end.terms.clone_from(&applied.terms);
+        for (entry, _) in self.log().entries.values() {
+            if let EntryPayload::Normal(change) = &entry.payload
+                && change.expected == end.version
+            {
+                for record in change.records.iter() {
+                    if let Record::TermBegan { id, .. } = record {
+                        end.terms.push(MetadataTerm { after: end.version, id: *id });
+                    }
+                    end.version = end.version.plus(1);
+                }
+            }
+        }
+        end
     }
 
     pub(crate) fn write_times(&self) -> WriteTimes {

@@ -1,6 +1,8 @@
 //! Consensus between the controllers: openraft over gRPC, its storage, and the timing of elections.
 
 mod addresses;
+mod ballot;
+pub(crate) mod divergence;
 pub(crate) mod election;
 mod history;
 mod keep_alive;
@@ -14,6 +16,7 @@ pub(crate) mod service;
 mod snapshot_transfer;
 mod state_machine;
 pub(crate) mod stored_image;
+pub(crate) mod witnesses;
 
 use std::sync::Arc;
 

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::transport::Channel;
 
 use super::addresses::Addresses;
+use super::divergence::AppliedPosition;
 use super::keep_alive::{KeepAliveRequest, KeepAliveResponse, time_for};
 use super::leadership::{Leadership, LeadershipRequest};
 use super::reach::Reachability;
@@ -42,6 +43,8 @@ pub(crate) struct Envelope<T> {
     pub cluster: String,
     /// The address at which the sender can be reached.
     pub at: Option<ControllerNode>,
+    #[serde(default)]
+    pub applied: AppliedPosition,
     pub body: T,
 }
 
@@ -200,7 +203,7 @@ impl Peers {
     /// Returns an error unless the controller `to` responds at `node`, and belongs to this cluster or to none yet. Does
     /// not count as a call to a member of the quorum, because `to` may never become one.
     pub(crate) async fn probe(&self, to: u64, node: &ControllerNode, deadline: Duration) -> Result<(), CallError> {
-        let payload = self.encode(to, LogSummaryRequest {})?;
+        let payload = self.encode(to, LogSummaryRequest::default())?;
         self.call_at(Method::LogSummary, to, node, payload, deadline).await.map(|_: LogSummary| ())
     }
 
@@ -325,8 +328,9 @@ impl Peers {
     }
 
     fn encode(&self, to: u64, body: impl Serialize) -> Result<Vec<u8>, CallError> {
-        let cluster = self.applied.image().cluster_id.clone();
-        let request = Envelope { from: self.me, to, cluster, at: Some(self.at.clone()), body };
+        let image = self.applied.image();
+        let (cluster, applied) = (image.cluster_id.clone(), AppliedPosition::of(&image));
+        let request = Envelope { from: self.me, to, cluster, at: Some(self.at.clone()), applied, body };
         serde_json::to_vec(&request).map_err(|error| CallError::InvalidMessage(error.to_string()))
     }
 

@@ -7,11 +7,14 @@ use highwater_env::Env;
 use openraft::SnapshotPolicy;
 use openraft::rt::WatchReceiver;
 
+use super::ballot::Ballot;
+use super::divergence::Divergence;
 use super::election::{Elections, LeaderContact};
 use super::leadership::ConfirmedLeadership;
 use super::network::Peers;
 use super::peer::Network;
 use super::service::RaftCalls;
+use super::witnesses::Witnesses;
 use super::{AppliedState, LogStore, Raft};
 use crate::bootstrap::Bootstrapper;
 use crate::config::ControllerConfig;
@@ -36,6 +39,8 @@ pub(crate) struct RaftNode {
     pub applied: AppliedState,
     pub peers: Arc<Peers>,
     pub eligibility: VoterEligibility,
+    pub witnesses: Witnesses,
+    pub divergence: Arc<Divergence>,
     pub log: LogStore,
     contact: LeaderContact,
 }
@@ -52,16 +57,20 @@ impl RaftNode {
         let (log, machine) = super::open(store).await?;
         let applied = machine.applied();
         let peers = Arc::new(Peers::new(&config, Arc::clone(&env.net), applied.clone()));
-        let network = Network::new(Arc::clone(&peers), &config);
+        let ballot = Arc::new(Ballot::default());
+        let network = Network::new(Arc::clone(&peers), Arc::clone(&ballot), &config);
         let raft =
             Raft::new(config.settings.id.get(), Arc::new(raft_config(&config)?), network, log.clone(), machine).await;
         let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+        ballot.attach(raft.metrics());
         // Raft has already replayed the entries that it knows to be committed.
         if let Err(error) = check_cluster_id(&config, &applied.image().cluster_id) {
             let _ = raft.shutdown().await;
             return Err(error);
         }
-        Ok(Self { config, env, raft, applied, peers, eligibility, log, contact: LeaderContact::new() })
+        let witnesses = Witnesses::new(applied.clone(), log.clone(), config.settings.rebuild_from_survivors);
+        let (divergence, contact) = (Arc::default(), LeaderContact::new());
+        Ok(Self { config, env, raft, applied, peers, eligibility, witnesses, divergence, log, contact })
     }
 
     /// Returns the service that handles the other controllers' calls.
@@ -79,6 +88,9 @@ impl RaftNode {
             log: self.log.clone(),
             peers: Arc::clone(&self.peers),
             leadership: ConfirmedLeadership::default(),
+            witnesses: self.witnesses.clone(),
+            trusted_term: Default::default(),
+            divergence: Arc::clone(&self.divergence),
             snapshot: Default::default(),
         }
     }
@@ -93,6 +105,8 @@ impl RaftNode {
             log: self.log.clone(),
             peers: Arc::clone(&self.peers),
             eligibility: self.eligibility.clone(),
+            witnesses: self.witnesses.clone(),
+            warnings: Default::default(),
             contact: self.contact.clone(),
             entropy: Arc::clone(&self.env.entropy),
             timeout_min: config.lease(),

@@ -10,6 +10,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotRe
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::ballot::Ballot;
 use super::network::{CallError, Method, Peers};
 use super::snapshot_transfer::{ChunkError, ChunkResponse, OutgoingSnapshot, SnapshotHeader};
 use super::{ControllerNode, Snapshot, TypeConfig, Vote};
@@ -39,15 +40,17 @@ impl From<AppendResult<TypeConfig>> for AppendResponse {
 #[derive(Clone)]
 pub(crate) struct Network {
     peers: Arc<Peers>,
+    ballot: Arc<Ballot>,
     heartbeat: Duration,
     /// The silence after which a call times out.
     call_timeout: Duration,
 }
 
 impl Network {
-    pub(crate) fn new(peers: Arc<Peers>, config: &ControllerConfig) -> Self {
+    pub(crate) fn new(peers: Arc<Peers>, ballot: Arc<Ballot>, config: &ControllerConfig) -> Self {
         Self {
             peers,
+            ballot,
             heartbeat: Duration::from_millis(config.settings.heartbeat_ms),
             call_timeout: config.call_timeout(),
         }
@@ -162,7 +165,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.send(Method::Vote, RPCTypes::Vote, request).await
+        let response: VoteResponse<TypeConfig> = self.send(Method::Vote, RPCTypes::Vote, &request).await?;
+        if response.vote_granted && self.network.ballot.needs_repetition(request.vote, self.target).await {
+            return self.send(Method::Vote, RPCTypes::Vote, request).await;
+        }
+        Ok(response)
     }
 
     fn backoff(&self) -> Option<Backoff> {

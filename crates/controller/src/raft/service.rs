@@ -2,6 +2,7 @@
 //! rejects those that no correct controller sends.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use highwater_env::Peer;
@@ -19,15 +20,17 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
+use super::divergence::{AppliedPosition, Divergence};
 use super::election::{
-    HandOverRequest, HandOverResponse, LeaderContact, PreVoteRequest, PreVoteResponse, hand_over_vote, last_log_id,
-    quorum_silence,
+    HandOverRequest, HandOverResponse, LeaderContact, PreVoteRequest, PreVoteResponse, hand_over_vote, has_caught_up,
+    is_quorum, last_log_id, quorum_silence,
 };
 use super::keep_alive::{KeepAliveRequest, KeepAliveResponse};
 use super::leadership::{ConfirmedLeadership, Leadership, LeadershipRequest};
 use super::network::{Envelope, Peers, raft_message};
 use super::peer::AppendResponse;
 use super::snapshot_transfer::{ChunkError, ChunkResponse, IncomingSnapshot, SnapshotChunk};
+use super::witnesses::{Assurance, Witnesses};
 use super::{AppliedState, LogId, LogStore, Raft, TypeConfig, Vote, log_id};
 use crate::bootstrap::{LogSummary, LogSummaryRequest};
 use crate::eligibility::VoterEligibility;
@@ -50,6 +53,10 @@ pub(crate) struct RaftCalls {
     pub log: LogStore,
     pub peers: Arc<Peers>,
     pub leadership: ConfirmedLeadership,
+    pub witnesses: Witnesses,
+    /// The term whose leader this controller has voted for or checked since it started. 0: none.
+    pub trusted_term: AtomicU64,
+    pub divergence: Arc<Divergence>,
     pub snapshot: Mutex<IncomingSnapshot>,
 }
 
@@ -77,6 +84,11 @@ impl RaftCalls {
     /// Parses a message and checks that it is for this controller and of its cluster. Returns the sender and
     /// the content.
     fn open_envelope<Q: DeserializeOwned>(&self, request: Request<RaftMessage>) -> Result<(u64, Q), Status> {
+        self.check_envelope(request).map(|envelope| (envelope.from, envelope.body))
+    }
+
+    /// Like [`Self::open_envelope`], but returns the whole envelope.
+    fn check_envelope<Q: DeserializeOwned>(&self, request: Request<RaftMessage>) -> Result<Envelope<Q>, Status> {
         let peer = request.extensions().get::<Peer>().cloned().unwrap_or_default();
         let envelope: Envelope<Q> = serde_json::from_slice(&request.get_ref().payload)
             .map_err(|error| invalid(format!("not a message between controllers: {error}")))?;
@@ -99,16 +111,65 @@ impl RaftCalls {
                 envelope.from, envelope.cluster
             )));
         }
-        self.peers.heard_from(envelope.from, envelope.at);
+        self.peers.heard_from(envelope.from, envelope.at.clone());
         self.peers.note_feature_level(envelope.from, request.get_ref());
-        Ok((envelope.from, envelope.body))
+        Ok(envelope)
     }
 
-    /// Rejects messages of a leader that may have been replaced, while this controller lacks metadata; see
-    /// [`ConfirmedLeadership`].
-    async fn check_leader(&self, leader: u64, term: u64) -> Result<(), Status> {
-        if !self.eligibility.needs_confirmed_leader() {
+    /// Rejects messages of a leader with another history, and stops Raft if the quorum has that history; see
+    /// [`Divergence`]. `contradicts_log`: the entries of the message do not fit the committed ones.
+    async fn check_history(&self, vote: Vote, applied: AppliedPosition, contradicts_log: bool) -> Result<(), Status> {
+        let image = self.applied.image();
+        if contradicts_log || applied.contradicts(&image) {
+            self.divergence.note_contradiction(vote);
+        } else if !self.divergence.has_contradicted(vote) {
             return Ok(());
+        }
+        let leader = vote.leader_id.node_id;
+        if self.leadership.confirm(&self.peers, leader, vote.leader_id.term, self.call_timeout).await {
+            self.divergence.note_outvoted(image.version, leader);
+            let _ = self.raft.shutdown().await;
+        } else {
+            self.divergence.report_undecided(leader);
+        }
+        let message = format!("the metadata of controller {} has diverged from that of controller {leader}", self.me);
+        Err(reject(ErrorCode::Conflict, message))
+    }
+
+    /// Returns whether this controller may have followed a later leader than that of `vote`, and forgotten it.
+    fn doubts(&self, vote: Vote) -> bool {
+        vote.committed
+            && self.witnesses.assurance() != Assurance::CaughtUp
+            && self.trusted_term.load(Ordering::Acquire) != vote.leader_id.term
+            && !self.log.has_later_vote_than(vote)
+    }
+
+    /// Rejects messages of a leader that this controller doubts, unless a majority follows it, or its log has all that
+    /// the [brokers](Witnesses) have seen. A leader without a majority sends its brokers away, so they call here.
+    async fn check_doubted_leader(&self, leader: u64, term: u64) -> Result<(), Status> {
+        let has_heard_brokers = self.witnesses.assurance() >= Assurance::BrokersHeard;
+        let request = LogSummaryRequest { missing: self.witnesses.missing() };
+        if let Some(node) = self.peers.stated_address(leader)
+            && let Ok(summary) = self.peers.log_summary(leader, &node, request, self.call_timeout).await
+            && (!summary.lacks_quorum || (has_heard_brokers && !summary.lacks_metadata))
+        {
+            self.trusted_term.store(term, Ordering::Release);
+            return Ok(());
+        }
+        let message = format!(
+            "controller {} has restarted, and follows controller {leader} once a majority does so in term {term}, or \
+             once brokers have confirmed that its log has their metadata",
+            self.me
+        );
+        Err(reject(ErrorCode::Conflict, message))
+    }
+
+    /// Rejects messages of a leader that may have been replaced, while this controller lacks metadata or can't be sure
+    /// of it; see [`ConfirmedLeadership`].
+    async fn check_leader(&self, vote: Vote) -> Result<(), Status> {
+        let (leader, term) = (vote.leader_id.node_id, vote.leader_id.term);
+        if !self.eligibility.needs_confirmed_leader() {
+            return if self.doubts(vote) { self.check_doubted_leader(leader, term).await } else { Ok(()) };
         }
         if self.leadership.confirm(&self.peers, leader, term, self.call_timeout).await {
             return Ok(());
@@ -155,11 +216,17 @@ fn check_entries(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Statu
 #[tonic::async_trait]
 impl RaftService for RaftCalls {
     async fn append_entries(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let (from, request) = self.open_envelope::<AppendEntriesRequest<TypeConfig>>(request)?;
+        let Envelope { from, applied, body: request, .. } =
+            self.check_envelope::<AppendEntriesRequest<TypeConfig>>(request)?;
         check_vote(from, &request.vote)?;
         check_entries(&request)?;
-        self.check_leader(from, request.vote.leader_id.term).await?;
-        self.eligibility.note_leader_commit(request.leader_commit);
+        let contradicts_log =
+            self.log.is_contradicted_by(request.vote, request.leader_commit, request.prev_log_id, &request.entries);
+        self.check_history(request.vote, applied, contradicts_log).await?;
+        self.check_leader(request.vote).await?;
+        if !self.log.has_later_vote_than(request.vote) {
+            self.eligibility.note_leader_commit(request.leader_commit);
+        }
         // Raft may be busy with a write.
         if request.vote == self.raft.metrics().borrow_watched().vote {
             self.contact.restart();
@@ -187,8 +254,10 @@ impl RaftService for RaftCalls {
         // openraft's lease never ends by itself. It yields to a transfer from the leader that this controller follows.
         let leadership_transfer_from = self.log.newest_vote().filter(|_| self.appended.silence() >= self.lease);
         let request = VoteRequest { leadership_transfer_from, ..request };
+        let term = request.vote.leader_id.term;
         let result = self.raft.vote(request).await.map_err(|error| stopped(&error))?;
         if result.vote_granted {
+            self.trusted_term.store(term, Ordering::Release);
             // Gives the candidate time to become the leader, before this controller asks for votes itself.
             self.contact.restart();
         }
@@ -196,20 +265,14 @@ impl RaftService for RaftCalls {
     }
 
     async fn install_snapshot(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let (from, request) = self.open_envelope::<SnapshotChunk>(request)?;
+        let Envelope { from, applied, body: request, .. } = self.check_envelope::<SnapshotChunk>(request)?;
         check_vote(from, &request.vote)?;
         if !request.vote.committed {
             return Err(invalid("a snapshot from a controller that was not elected"));
         }
-        self.check_leader(from, request.vote.leader_id.term).await?;
-        // A snapshot that ends at an applied index, but in another term, contradicts committed entries.
-        let applied = self.raft.data_metrics().borrow_watched().last_applied;
-        if let (Some(applied), Some(snapshot)) = (applied, request.meta.last_log_id)
-            && snapshot > applied
-            && snapshot.index <= applied.index
-        {
-            return Err(invalid(format!("a snapshot at {snapshot} contradicts what is committed here at {applied}")));
-        }
+        let contradicts_log = self.log.is_contradicted_by(request.vote, request.meta.last_log_id, None, &[]);
+        self.check_history(request.vote, applied, contradicts_log).await?;
+        self.check_leader(request.vote).await?;
         let mut vote = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(|error| stopped(&error))?;
         if request.vote >= vote {
             self.contact.restart();
@@ -234,8 +297,9 @@ impl RaftService for RaftCalls {
         if writes.is_stalled(now) {
             return Err(reject(ErrorCode::Unavailable, format!("the disk of controller {} is stalled", self.me)));
         }
-        let is_current = self.log.newest_vote().is_none_or(|own| vote.leader_id >= own.leader_id);
-        let is_followed = is_current && writes.tolerates(delay, now) && !self.eligibility.needs_confirmed_leader();
+        let is_rejected =
+            self.eligibility.needs_confirmed_leader() || self.doubts(vote) || self.divergence.has_contradicted(vote);
+        let is_followed = !self.log.has_later_vote_than(vote) && writes.tolerates(delay, now) && !is_rejected;
         if is_followed {
             self.contact.restart();
         }
@@ -261,10 +325,15 @@ impl RaftService for RaftCalls {
             asked = request.term,
             "asked for a pre-vote"
         );
-        let may_vote =
-            self.eligibility.may_vote_for(request.last_log_id) && request.last_log_id >= last_log_id(&self.raft);
+        let has_newer_log = last_log_id(&self.raft) > request.last_log_id;
+        let may_vote = self.eligibility.may_vote_for(request.last_log_id) && !has_newer_log;
         let granted = !leads && self.contact.silence() >= self.lease && may_vote;
-        reply(&PreVoteResponse { granted })
+        reply(&PreVoteResponse {
+            granted,
+            is_ahead: Some(has_newer_log && !self.eligibility.is_incomplete()),
+            assurance: self.witnesses.assurance(),
+            missing: self.witnesses.missing(),
+        })
     }
 
     async fn hand_over(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -278,6 +347,9 @@ impl RaftService for RaftCalls {
             if !metrics.membership_config.voter_ids().any(|id| id == request.successor) {
                 return Err(invalid(format!("controller {} does not vote", request.successor)));
             }
+            if has_caught_up(&self.eligibility, &metrics) {
+                self.witnesses.note_caught_up();
+            }
             metrics.vote
         };
         // The vote is stored whatever the logs are. It elects nobody, because no candidate gets the response.
@@ -287,7 +359,9 @@ impl RaftService for RaftCalls {
             leadership_transfer_from: Some(leader),
         };
         self.raft.vote(hand_over).await.map_err(|error| stopped(&error))?;
-        if request.successor == self.me && !self.eligibility.is_incomplete() {
+        // This election has no pre-vote, in which the brokers would be heard.
+        let is_sure = !self.eligibility.is_incomplete() && self.witnesses.assurance() == Assurance::CaughtUp;
+        if request.successor == self.me && is_sure {
             self.raft.trigger().elect(false).await.map_err(|error| stopped(&error))?;
         } else {
             self.contact.restart();
@@ -296,11 +370,22 @@ impl RaftService for RaftCalls {
     }
 
     async fn log_summary(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let (_, LogSummaryRequest {}) = self.open_envelope(request)?;
+        let (_, LogSummaryRequest { missing }) = self.open_envelope(request)?;
+        if let Some(testimony) = missing {
+            self.witnesses.note(testimony);
+        }
         let applied = self.applied.image().cluster_id.clone();
         let cluster_id =
             if applied.is_empty() { self.eligibility.cluster_id().await.unwrap_or_default() } else { applied };
-        reply(&LogSummary { last_log_id: self.log.last_log_id(), cluster_id })
+        let now = self.raft.metrics().borrow_watched().clone();
+        let is_followed = quorum_silence(&now) <= self.lease
+            || is_quorum(now.membership_config.membership(), &self.peers.followers_within(self.lease));
+        reply(&LogSummary {
+            last_log_id: self.log.last_log_id(),
+            cluster_id,
+            lacks_quorum: now.state != ServerState::Leader || !is_followed,
+            lacks_metadata: self.witnesses.missing().is_some(),
+        })
     }
 
     async fn confirm_leadership(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {

@@ -17,7 +17,7 @@ use highwater_proto::internal::{
     SilentController,
 };
 use highwater_proto::{status_from_error, v1};
-use highwater_types::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, MetadataVersion, NodeName};
+use highwater_types::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, FeatureLevel, MetadataVersion, NodeName};
 use openraft::rt::WatchReceiver;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ use crate::active::{AppliedCommand, ConnectionId, Proposals, Role, SessionEvent,
 use crate::config::ControllerConfig;
 use crate::membership::Membership;
 use crate::raft::network::Peers;
+use crate::raft::witnesses::Witnesses;
 use crate::raft::{AppliedState, Raft};
 
 /// The timeout for a command, including its time in the queue. The commit has a shorter limit of its own.
@@ -59,6 +60,7 @@ pub(crate) struct ControllerCalls {
     pub balancer_pause: watch::Receiver<Option<highwater_metadata::BalanceObstacle>>,
     pub isolated_broker: watch::Receiver<Option<BrokerId>>,
     pub membership: Membership,
+    pub witnesses: Witnesses,
     pub connections: AtomicU64,
     pub applied_versions: AppliedVersions,
     pub clocks: Clocks,
@@ -176,7 +178,6 @@ impl ControllerService for ControllerCalls {
         &self,
         request: Request<Streaming<BrokerMessage>>,
     ) -> Result<Response<Self::BrokerSessionStream>, Status> {
-        let activation = self.check_active()?;
         let peer = request.extensions().get::<Peer>().cloned().unwrap_or_default();
         let mut inbound = request.into_inner();
         let first = tokio::time::timeout(REGISTER_TIMEOUT, inbound.message()).await;
@@ -192,6 +193,8 @@ impl ControllerService for ControllerCalls {
         peer.check_is(NodeName::Broker(broker)).map_err(reject)?;
         // The addresses for clients are not checked. They may be those of a proxy with a certificate of its own.
         peer.check_internal_endpoint(&registration.internal_endpoint).map_err(reject)?;
+        self.witnesses.note_registration(&registration);
+        let activation = self.check_active()?;
         let decided = self.submit(NodeCommand::RegisterBroker(registration)).await?;
         let CommandResponse::Registered { broker_epoch, cluster_id } = decided.response else {
             return Err(unexpected(&decided.response));
@@ -262,11 +265,16 @@ impl ControllerService for ControllerCalls {
         let settings = &self.config.settings;
         let command = match command {
             Command::Admin(_) | Command::OfUser { .. } => {
-                let configs = &self.applied.image().cluster_configs;
+                let image = self.applied.image();
+                let configs = &image.cluster_configs;
                 let partitions = configs.default_partitions().unwrap_or(settings.default_partitions);
-                let replicas =
-                    configs.default_replication_factor().unwrap_or_else(|| self.default_replication_factor());
-                command.with_defaults(partitions, replicas)
+                // With a factor of 0, the decision caps the default itself, and notes in the topic that it has done so.
+                let replicas = if image.feature_level >= FeatureLevel::V0_8 {
+                    settings.default_replication_factor
+                } else {
+                    self.default_replication_factor()
+                };
+                command.with_defaults(partitions, configs.default_replication_factor().unwrap_or(replicas))
             }
             Command::Node(NodeCommand::AllocateProducerIds { .. } | NodeCommand::AdvancePurge { .. }) => command,
             Command::Node(
