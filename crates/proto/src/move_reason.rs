@@ -8,6 +8,7 @@ impl From<MoveReason> for v1::MoveReason {
     fn from(reason: MoveReason) -> Self {
         match reason {
             MoveReason::Removal => Self::Removal,
+            MoveReason::ClusterGrowth => Self::ClusterGrowth,
             MoveReason::Racks => Self::Racks,
             MoveReason::DiskSpace => Self::DiskSpace,
             MoveReason::Load => Self::Load,
@@ -23,6 +24,7 @@ impl From<v1::MoveReason> for MoveReason {
     fn from(reason: v1::MoveReason) -> Self {
         match reason {
             v1::MoveReason::Removal => Self::Removal,
+            v1::MoveReason::ClusterGrowth => Self::ClusterGrowth,
             v1::MoveReason::Racks => Self::Racks,
             v1::MoveReason::DiskSpace => Self::DiskSpace,
             v1::MoveReason::Load => Self::Load,

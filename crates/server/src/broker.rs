@@ -336,6 +336,10 @@ fn link_config(parts: &BrokerParts, ports: &Ports, last_run: LastRun) -> LinkCon
         listeners: ports.further.iter().map(|(advertised, _)| advertised.clone()).collect(),
         partitions_max: config.partitions_max,
         rack: config.settings.rack.clone(),
+        internal_replication_factor: match config.settings.internal_topics_replication_factor {
+            0 => highwater_types::DEFAULT_REPLICATION_FACTOR,
+            stated => stated,
+        },
         cluster_id: last_run.cluster_id,
         clean_shutdown: last_run.clean_shutdown,
         cluster_time: Arc::clone(parts.replicas.clock.cluster_time()),

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 pub enum MoveReason {
     /// A broker is removed from the cluster.
     Removal,
+    /// The partition was created when the cluster had too few brokers for the default replication factor.
+    ClusterGrowth,
     /// Two replicas are in the same rack, and another rack has none.
     Racks,
     /// The disks of a broker are too full.
@@ -48,6 +50,7 @@ impl fmt::Display for MoveReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Removal => "a broker is being removed",
+            Self::ClusterGrowth => "the cluster has brokers for more replicas",
             Self::Racks => "two replicas shared a rack",
             Self::DiskSpace => "a disk was too full",
             Self::Load => "brokers had uneven numbers of replicas",

@@ -75,6 +75,8 @@ pub struct LinkConfig {
     /// Number of partitions for which this process has file descriptors, if known.
     pub partitions_max: Option<u32>,
     pub rack: Option<String>,
+    /// The number of replicas that internal topics should have once there are enough brokers.
+    pub internal_replication_factor: u32,
     /// The cluster that the data directories belong to. `None`: the data directories are new.
     pub cluster_id: Option<String>,
     /// The broker epoch in the clean-shutdown marker, if there was one.

@@ -381,6 +381,7 @@ impl ControllerSession {
             (report.heartbeat(&image, shared.config.broker), report.disks.clone(), report.traffic.clone())
         });
         heartbeat.time_ms = shared.env.clock.now_ms();
+        heartbeat.internal_replication_factor = shared.config.internal_replication_factor;
         let disks = find_news(disks, self.reported_disks.as_deref(), BrokerDisks::differs_much_from);
         let traffic = find_news(traffic, self.reported_traffic.as_deref(), BrokerTraffic::differs_much_from);
         heartbeat.disks = disks.as_deref().map(convert::disks_to_wire);

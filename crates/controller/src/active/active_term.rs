@@ -229,6 +229,7 @@ impl ActiveTerm {
         if let Some(traffic) = heartbeat.traffic.take() {
             self.balancing.traffic.set(broker, traffic);
         }
+        self.balancing.balancer.set_internal_replication_factor(broker, heartbeat.internal_replication_factor);
         self.links.set_unanswered_pings(broker, &heartbeat.unanswered_pings);
         let Some(broker_epoch) = self.sessions.broker_epoch(broker) else { return };
         let Some(state) = self.image.broker(broker).filter(|state| state.broker_epoch == broker_epoch).cloned() else {

@@ -15,7 +15,7 @@ const LIMITS: BalanceLimits = BalanceLimits { settle_ms: 10_000, moves_at_once_m
 /// The plan of the active controller, and what the brokers have stated since it became the active one.
 #[derive(Default)]
 pub(super) struct Balancing {
-    balancer: AutoBalancer,
+    pub balancer: AutoBalancer,
     pub disks: ClusterDisks,
     pub traffic: ClusterTraffic,
 }

@@ -68,6 +68,8 @@ impl Proposal {
 pub(crate) struct Heartbeat {
     pub metadata_version: MetadataVersion,
     pub wants_shutdown: bool,
+    /// The replication factor that the broker asks for internal topics. 0: not stated.
+    pub internal_replication_factor: u32,
     pub log_ends: Vec<PartitionLogEnd>,
     /// The replicas that the broker can't serve, or that may lack records.
     pub replicas: Vec<(TopicPartition, ReplicaReport)>,

@@ -164,6 +164,7 @@ pub(super) fn heartbeat(message: BrokerHeartbeat) -> Result<Heartbeat> {
     Ok(Heartbeat {
         metadata_version: MetadataVersion::new(message.metadata_version),
         wants_shutdown: message.wants_shutdown,
+        internal_replication_factor: message.internal_replication_factor,
         log_ends: log_ends.collect::<Result<_>>()?,
         replicas: message.replicas.into_iter().map(replica_report).collect::<Result<_>>()?,
         unreachable: message.unreachable.into_iter().map(BrokerId::new).collect(),

@@ -81,7 +81,9 @@ impl<'a> Reasons<'a> {
                 let new_used = percent(new);
                 format!("the disks of broker {old} were {used} % full, and those of broker {new} {new_used} %")
             }
-            MoveReason::Removal | MoveReason::Requested | MoveReason::Unknown => reason.to_string(),
+            MoveReason::Removal | MoveReason::ClusterGrowth | MoveReason::Requested | MoveReason::Unknown => {
+                reason.to_string()
+            }
             MoveReason::Load => {
                 format!("broker {old} had {replicas} replicas, and broker {new} had {new_replicas}")
             }

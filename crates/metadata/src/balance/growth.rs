@@ -51,7 +51,9 @@ impl Planner<'_> {
     /// Adds replicas to up to `steps_max` partitions that have too few. Returns the number of these partitions.
     pub(super) fn add_replicas(&mut self, takers: &[BrokerId], internal_factor: u32, steps_max: usize) -> usize {
         let image = self.image;
-        let reason = MoveReason::Unknown;
+        // A controller of 0.7.0 would not keep the reason.
+        let reason =
+            if image.feature_level >= FeatureLevel::V0_8 { MoveReason::ClusterGrowth } else { MoveReason::Unknown };
         let mut steps = 0;
         for (position, topic) in image.topics.values().enumerate() {
             let wanted = wanted_replicas(topic, internal_factor) as usize;

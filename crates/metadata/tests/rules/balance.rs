@@ -1,6 +1,7 @@
 //! Plans of moves leave no replica on leaving brokers, keep racks apart, fill no disk too much, and come to rest.
 
 mod automatic;
+mod growth;
 mod leaders;
 
 use std::collections::{BTreeMap, BTreeSet};

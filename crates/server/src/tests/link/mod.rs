@@ -36,6 +36,7 @@ fn config(controllers: &[HostPort], broker: u32) -> LinkConfig {
         data_dir_lock: None,
         data_dirs: Default::default(),
         known_metadata: Vec::new(),
+        internal_replication_factor: 1,
         is_worker_blocked: Arc::default(),
         session_runtime: None,
     }
