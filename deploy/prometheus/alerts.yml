@@ -155,7 +155,7 @@ groups:
           summary: "a consumer group does not get on ({{ $labels.code }}); highwater explain names it"
           runbook_url: docs/runbooks/group-stalled.md
       - alert: HighwaterQueueStalled
-        expr: sum by (code) (highwater_findings{code=~"queue_falls_behind|queue_window_full|dead_letters_rejected"}) > 0
+        expr: sum by (code) (highwater_findings{code=~"queue_falls_behind|queue_window_full|dead_letters_rejected|queue_has_dead_records|queue_holds_retention"}) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:

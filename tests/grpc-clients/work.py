@@ -57,9 +57,9 @@ class Worker:
 
 def create_queue(client, name, values, partitions=1, ordering="none", lock_ms=3_600_000, configs=()):
     """Creates a topic with these values, and a queue of the same name. By default, no lock expires during a test."""
-    configs = dict(configs) | {
+    configs = {"share.redelivery.backoff.ms": "0"} | dict(configs)
+    configs |= {
         "share.ordering": ordering,
-        "share.auto.offset.reset": "earliest",
         "share.record.lock.duration.ms": str(lock_ms),
         "share.delivery.count.limit": "1000",
     }

@@ -105,7 +105,7 @@ fn create_can_be_repeated_and_takes_nothing_over(at: &str) {
     succeeds(at, "queue delete plain", "");
     fails(at, "queue describe plain", "", 1);
     let created = json(&succeeds(at, "queue create plain --topic jobs -o json", ""));
-    let defaults = r#"{"share.auto.offset.reset": "earliest", "share.redelivery.backoff.ms": "1000",
+    let defaults = r#"{"share.auto.offset.reset": "earliest",
         "errors.deadletterqueue.topic.name": "dlq.plain", "errors.deadletterqueue.copy.record.enable": "true"}"#;
     assert_eq!(created["configs"], json(defaults));
 }
@@ -117,7 +117,6 @@ fn input_without_an_effect_is_reported(at: &str) {
         ("queue alter plain --backoff 0 --backoff-max 5s", 0, "has no effect without --backoff"),
         ("queue alter plain --ordered --unset share.ordering", 2, "both set and unset"),
         ("queue alter plain --unset share.order", 1, "unknown group config"),
-        ("produce jobs --value late --deliver-in 200h", 0, "before they are due"),
     ] {
         let output = Command::new(BINARY).args(args.split(' ')).args(["-b", at]).output().expect("the binary runs");
         let messages = String::from_utf8_lossy(&output.stderr);
@@ -273,10 +272,37 @@ async fn pending_dead_letters_are_not_dropped_by_accident(at: &str, directory: &
     succeeds(at, "topic alter dlq.post --config errors.deadletterqueue.group.enable=false", "");
     succeeds(at, "produce letters", "2\n");
     Worker::start(at, directory, "post --max 1", "exit 65").end(0).await;
-    let rejection = fails(at, "queue alter post --unset errors.deadletterqueue.topic.name", "", 1);
-    assert!(rejection.contains("1 dead letter has not been written yet"), "{rejection}");
-    succeeds(at, "queue alter post --config errors.deadletterqueue.topic.name=", "");
-    wait_until("the dead letter is dropped", || lag(at, "post") == Some(0)).await;
+    let dead = || json(&succeeds(at, "queue describe post -o json", ""))["dead"].as_u64();
+    succeeds(at, "queue alter post --unset errors.deadletterqueue.topic.name", "");
+    wait_until("the record is kept", || dead() == Some(1)).await;
+    succeeds(at, "queue alter post --no-dead-letters", "");
+    wait_until("the record is dropped", || dead() == Some(0) && lag(at, "post") == Some(0)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_redrive_finds_each_record_on_which_a_queue_has_given_up() {
+    let fixture = Fixture::new().await;
+    let at = &fixture.cluster.bootstrap();
+    let directory = tempfile::tempdir().expect("a directory");
+    let redrive = |args: &str| json(&succeeds(at, &format!("queue redrive {args} -o json"), ""));
+    succeeds(at, "topic create jobs -p 1", "");
+    succeeds(at, "produce jobs", "1\n2\n3\n");
+
+    succeeds(at, "queue create bare -t jobs", "");
+    succeeds(at, "queue alter bare --unset errors.deadletterqueue.topic.name", "");
+    Worker::start(at, directory.path(), "bare --until-empty", "exit 65").end(0).await;
+    let counts = ["bare --dry-run", "bare --max 1", "bare", "bare"].map(|args| redrive(args)["redriven"].clone());
+    assert_eq!(counts, [3, 1, 2, 0]);
+    assert_eq!(succeeds(at, "queue work bare --until-empty", ""), "1\n2\n3\n");
+
+    succeeds(at, "queue create full -t jobs", "");
+    let configs = fixture.client.admin().describe_topic_configs("dlq.full").await.expect("the topic exists");
+    assert!(configs.iter().any(|config| config.key == "retention.ms" && config.value == "-1"), "{configs:?}");
+    Worker::start(at, directory.path(), "full --until-empty", "exit 65").end(0).await;
+    succeeds(at, "topic delete-records dlq.full --partition 0 --before 2", "");
+    assert!(fails(at, "queue redrive full", "", 1).contains("the offsets 0 to 1 of dlq.full/0 were deleted"));
+    let report = redrive("full --skip-missing");
+    assert_eq!([&report["deleted"], &report["redriven"], &redrive("full")["redriven"]], [2, 1, 0], "{report}");
 }
 
 async fn a_topic_that_has_gone_does_not_count_as_empty(at: &str, directory: &Path) {

@@ -198,6 +198,8 @@ async fn share_groups_respond_to_edge_cases_as_in_kafka() {
     a_rejected_request_does_not_advance_the_session(&mut member).await;
     wrong_acknowledgements_change_nothing(&mut member).await;
     assert_eq!(position(&mut coordinator).await, (4, i64::from(RECORDS) - 4));
+    let no_backoff = highwater_client::GroupAlteration::new().set("share.redelivery.backoff.ms", "0");
+    fixture.client.admin().alter_group_configs(GROUP, no_backoff).await.expect("a valid config");
     records_are_released_when_the_session_ends(&fixture, member).await;
     errors_of_partitions_are_those_that_clients_handle(&fixture).await;
     renewal_can_be_switched_off(&fixture, &mut coordinator).await;

@@ -25,6 +25,8 @@ pub(crate) fn client(peers: &Peers, endpoint: &HostPort) -> SharePartitionsClien
 pub(crate) struct DescribedAtLeader {
     pub log_start: Offset,
     pub high_watermark: Offset,
+    /// The records below this offset have expired. Those that the log still has are kept for queues.
+    pub expired_end: Offset,
     /// The owner token and the status. `None`: the leader has not loaded the state.
     pub loaded: Option<(u64, QueueStatus)>,
 }
@@ -42,6 +44,7 @@ pub(crate) async fn describe_at_leader(
         Some(DescribedAtLeader {
             log_start: Offset::new(described.log_start_offset),
             high_watermark: Offset::new(described.high_watermark?),
+            expired_end: Offset::new(described.expired_end_offset),
             loaded: QueueStatus::from_json(&described.status).ok().map(|status| (described.token, status)),
         })
     };

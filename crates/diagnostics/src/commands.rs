@@ -127,6 +127,11 @@ pub fn add_dead_letter_topic(group: &GroupId) -> String {
     format!("highwater queue alter {} --dead-letters {name}", quote(group.as_str()))
 }
 
+/// Delivers the records again on which a queue has given up.
+pub fn redrive(group: &GroupId) -> String {
+    format!("highwater queue redrive {}", quote(group.as_str()))
+}
+
 /// Deletes a queue.
 pub fn delete_queue(group: &GroupId) -> String {
     format!("highwater queue delete {}", quote(group.as_str()))

@@ -276,9 +276,13 @@ finding_kinds! {
          workers. Delayed records are ignored.",
         "Start more workers. Delete the queue if nobody needs it any more.";
     QUEUE_DELAY_TOO_LONG = Risk, "queue_delay_too_long",
-        "A record of a queue is due after its retention ends, or in more than ten years. In an ordered queue, its key \
-         waits too.",
-        "Raise the retention, or release or reject the record. Write `highwater-deliver-at` in milliseconds.";
+        "A record of a queue is due after `retention.queue.wait.max.ms` lets retention delete it, or in more than ten \
+         years. In an ordered queue, its key waits too.",
+        "Raise that limit, or release or reject the record. Write `highwater-deliver-at` in milliseconds.";
+    QUEUE_HOLDS_RETENTION = Risk, "queue_holds_retention",
+        "Records are older than `retention.ms`, and stay because a queue has not finished them or an earlier one. They \
+         take disk space, and are not erased.",
+        "Let the queue finish its oldest records, or delete it. `retention.queue.wait.max.ms` limits the wait.";
     QUEUE_RECORDS_DELETED = Risk, "queue_records_deleted",
         "Records were deleted in the last 24 hours before a queue had finished them. Compacted topics are ignored.",
         "Write the records again, if their producers still have them. Keep records for longer.";
@@ -379,8 +383,12 @@ finding_kinds! {
     DEAD_LETTERS_NOT_BACKED_UP = Notice, "dead_letters_not_backed_up",
         "A topic of a queue is in the bucket, and its dead-letter topic is not. A restore would lose the dead letters.",
         "Set `remote.storage.enable=true` on the dead-letter topic.";
+    QUEUE_HAS_DEAD_RECORDS = Notice, "queue_has_dead_records",
+        "A queue without a dead-letter topic keeps records that were rejected or have reached the delivery limit. \
+         Retention by time stops at the oldest of them.",
+        "Repair the cause and redrive them, or give the queue a dead-letter topic.";
     QUEUE_RECORDS_SKIPPED = Notice, "queue_records_skipped",
-        "Records have reached the delivery limit in the last minutes, and their queue has no dead-letter topic. \
+        "Records have reached the delivery limit in the last minutes, and their queue is set to drop them. \
          Nobody has processed them, and nothing says which they were.",
         "Give the queue a dead-letter topic.";
     QUEUE_DELAYS_IGNORED = Notice, "queue_delays_ignored",

@@ -165,9 +165,18 @@ impl QueuesService {
     async fn redrive(self, caller: Caller, request: v1::RedriveRequest) -> Result<v1::RedriveResponse, RequestError> {
         let group = names::group_id(&request.group_id)?;
         let partition = request.topic_partition()?;
-        let offsets = request.offsets.into_iter().map(Offset::new).collect();
+        let mut offsets: Vec<Offset> = request.offsets.into_iter().map(Offset::new).collect();
+        let mut dead_offsets = Vec::new();
+        if request.dead_records_max > 0 {
+            if !offsets.is_empty() {
+                return Err(RequestError::invalid("a redrive has either offsets or dead_records_max, and not both"));
+            }
+            let (from, records_max) = (Offset::new(request.dead_from_offset), request.dead_records_max as usize);
+            offsets = self.shares.dead_records(&caller, &group, partition, from, records_max).await?;
+            dead_offsets = offsets.iter().map(|offset| offset.get()).collect();
+        }
         let missing = self.shares.redrive(&caller, group, partition, offsets, request.stop_at_missing).await?;
-        Ok(v1::RedriveResponse { missing_offsets: missing.into_iter().map(Offset::get).collect() })
+        Ok(v1::RedriveResponse { missing_offsets: missing.into_iter().map(Offset::get).collect(), dead_offsets })
     }
 
     async fn intervene(

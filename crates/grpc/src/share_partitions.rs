@@ -43,6 +43,13 @@ impl SharePartitions for SharePartitionsService {
         respond(self.0.describe(request.into_inner()))
     }
 
+    async fn find_queue_starts(
+        &self,
+        request: Request<wire::FindQueueStartsRequest>,
+    ) -> Result<Response<wire::FindQueueStartsResponse>, Status> {
+        respond(self.0.find_queue_starts(request.into_inner()).await)
+    }
+
     async fn append_dead_letters(
         &self,
         request: Request<wire::AppendDeadLettersRequest>,

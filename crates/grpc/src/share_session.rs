@@ -21,6 +21,7 @@ use highwater_proto::v1::share_response::Result as ShareResult;
 use highwater_proto::vectored::VectoredMessage;
 use highwater_proto::{Inbound, status_from_error, v1};
 use highwater_replica::partition::PartitionError;
+use highwater_types::share::ShareStart;
 use highwater_types::{ErrorCode, RequestError};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -179,7 +180,8 @@ impl ShareStream {
             (None, Some(open)) => {
                 let group = names::group_id(&open.group_id)?;
                 let member = names::member_id(&open.member_id)?;
-                let session = self.shares.open_session(&self.client.caller, group, member, open.number)?;
+                let session =
+                    self.shares.open_session(&self.client.caller, group, member, open.number, ShareStart::Earliest)?;
                 Ok(Arc::clone(self.session.insert(Arc::new(session))))
             }
             (None, None) | (Some(_), Some(_)) => {

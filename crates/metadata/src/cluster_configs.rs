@@ -95,7 +95,8 @@ impl ClusterConfigs {
     pub(crate) fn shield_from_defaults(&self, mut configs: BTreeMap<String, String>) -> BTreeMap<String, String> {
         let defaults = self.topic_defaults();
         for info in TOPIC_CONFIG_KEYS.iter().filter(|info| defaults.contains_key(info.key)) {
-            configs.entry(info.key.to_owned()).or_insert_with(|| info.default.to_owned());
+            let default = info.default_with(&configs);
+            configs.entry(info.key.to_owned()).or_insert_with(|| default.to_owned());
         }
         configs
     }

@@ -20,6 +20,8 @@ pub fn queue_partition(tp: TopicPartition, status: QueueStatus) -> v1::QueuePart
         blocked: status.blocked,
         dead_letters_pending: status.dead_letters_pending,
         dead_letters_written: status.dead_letters_written,
+        dead: status.dead,
+        held_past_retention: status.held_past_retention,
         window_full: status.is_window_full,
         oldest: status.oldest.into_iter().map(Into::into).collect(),
         longest_key_queue_offset: key_offset.get(),
@@ -44,6 +46,8 @@ pub fn queue_status(partition: v1::QueuePartition) -> QueueStatus {
         blocked: partition.blocked,
         dead_letters_pending: partition.dead_letters_pending,
         dead_letters_written: partition.dead_letters_written,
+        dead: partition.dead,
+        held_past_retention: partition.held_past_retention,
         is_window_full: partition.window_full,
         oldest: partition.oldest.into_iter().filter_map(unfinished_record).collect(),
         longest_key_queue: Some(key_queue).filter(|(_, records)| *records > 0),
@@ -66,6 +70,7 @@ impl From<UnfinishedRecord> for v1::UnfinishedRecord {
             RecordState::Delayed { until } => Self { due_at_ms: until.get(), ..in_state(v1::RecordState::Delayed) },
             RecordState::Blocked => in_state(v1::RecordState::Blocked),
             RecordState::DeadLetterPending => in_state(v1::RecordState::DeadLetterPending),
+            RecordState::Dead => in_state(v1::RecordState::Dead),
         }
     }
 }
@@ -78,6 +83,7 @@ fn unfinished_record(record: v1::UnfinishedRecord) -> Option<UnfinishedRecord> {
         v1::RecordState::Delayed => RecordState::Delayed { until: TimestampMs::new(record.due_at_ms) },
         v1::RecordState::Blocked => RecordState::Blocked,
         v1::RecordState::DeadLetterPending => RecordState::DeadLetterPending,
+        v1::RecordState::Dead => RecordState::Dead,
     };
     let delivery_count = u16::try_from(record.delivery_count).unwrap_or(u16::MAX);
     Some(UnfinishedRecord { offset: Offset::new(record.offset), delivery_count, state })
@@ -122,6 +128,7 @@ mod tests {
             RecordState::Delayed { until: TimestampMs::new(99) },
             RecordState::Blocked,
             RecordState::DeadLetterPending,
+            RecordState::Dead,
         ];
         let record = |(offset, state)| UnfinishedRecord { offset: Offset::new(offset), delivery_count: 2, state };
         let full = QueueStatus {
@@ -134,6 +141,8 @@ mod tests {
             blocked: 4,
             dead_letters_pending: 5,
             dead_letters_written: 8,
+            dead: 6,
+            held_past_retention: 9,
             is_window_full: true,
             oldest: (10..).zip(states).map(record).collect(),
             longest_key_queue: Some((Offset::new(11), 4)),

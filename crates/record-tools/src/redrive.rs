@@ -7,8 +7,12 @@
 //!
 //! No dead letter is passed over silently. Example: the dead letters 0 to 4 are in one partition, and retention has
 //! deleted the original of 2. The redrive delivers 0 and 1 again, commits offset 2, and reports that 3 and 4 wait. The
-//! next one can republish the copy in 2, or skip it.
+//! next one can republish the copy in 2, or skip it. A redrive also fails if dead letters were deleted before it has
+//! read them.
+//!
+//! A queue without a dead-letter topic keeps dead records instead, for which no progress has to be stored.
 
+mod dead_records;
 mod progress;
 mod source;
 
@@ -19,13 +23,13 @@ use std::time::Duration;
 
 use highwater_client::{
     AdminError, Client, CommitError, Compression, ConsumeError, ConsumerConfig, ConsumerRecord, ErrorCode,
-    InvalidSetting, IsolationLevel, Offset, OffsetReset, PartitionId, ProduceError, Producer, ProducerConfig, StartAt,
-    TopicName, TopicRef,
+    InvalidSetting, IsolationLevel, Offset, PartitionId, ProduceError, Producer, ProducerConfig, StartAt, TopicName,
+    TopicRef,
 };
 use serde::Serialize;
 use tokio::time::Instant;
 
-use self::progress::Progress;
+use self::progress::{Progress, Remaining, find_remaining};
 use self::source::SourceTopic;
 use crate::{DeadLetter, OffsetRange, RecordContent, offset_ranges};
 
@@ -41,14 +45,15 @@ const POLL_WAIT: Duration = Duration::from_millis(50);
 pub struct Redrive {
     /// The queue's id.
     pub group: String,
-    pub dead_letter_topic: String,
+    /// `None`: the queue has only dead records.
+    pub dead_letter_topic: Option<String>,
     /// The queue's `share.partition.max.pending.records`. A larger batch would never fit into its window.
     pub pending_max: usize,
     /// The redrive ends after this number of the queue's dead letters.
     pub records_max: u64,
     /// Produces the dead letter's copy of a missing original to the original's topic. All groups then see it.
     pub republishes: bool,
-    /// Passes over a missing original that is not republished.
+    /// Passes over a missing original that is not republished, and over dead letters that were deleted.
     pub skips_missing: bool,
     /// Changes nothing. The report then does not know of originals that compaction has removed.
     pub is_dry_run: bool,
@@ -68,10 +73,20 @@ pub struct RedriveReport {
     pub missing: u64,
     /// Dead letters behind one of those. The next redrive reads them again too.
     pub waiting: u64,
+    /// Records of the dead-letter topic that were deleted before a redrive had read them, and were passed over.
+    pub deleted: u64,
     /// Dead letters of other queues, and records that are not dead letters.
     pub foreign: u64,
     /// The first of the dead letters that count as `republished`, `skipped` or `missing`.
     pub missing_originals: Vec<MissingOriginal>,
+}
+
+impl RedriveReport {
+    fn list_missing(&mut self, missing: MissingOriginal) {
+        if self.missing_originals.len() < MISSING_LISTED_MAX {
+            self.missing_originals.push(missing);
+        }
+    }
 }
 
 /// An original that can't be delivered again from its place in the log.
@@ -134,6 +149,11 @@ pub enum RedriveError {
     Setting(#[from] InvalidSetting),
     #[error("no dead letter of {topic}/{partition} came within {waited:?}: {reason}")]
     Silence { topic: String, partition: PartitionId, waited: Duration, reason: String },
+    #[error(
+        "the offsets {first} to {last} of {topic}/{partition} were deleted before a redrive had read them, so their \
+         records can't be redriven; `highwater queue redrive --skip-missing` continues after them"
+    )]
+    Gap { topic: String, partition: PartitionId, first: i64, last: i64 },
     #[error("another redrive is still running after {waited:?}, or another consumer is a member of group {group:?}")]
     Busy { group: String, waited: Duration },
 }
@@ -149,11 +169,14 @@ impl Redrive {
     /// Redrives the dead letters, and counts them in `report`, also if it fails half way. Waits while another redrive
     /// of the queue runs.
     pub async fn run(&self, client: &Client, report: &mut RedriveReport) -> Result<(), RedriveError> {
+        let admin = client.admin();
+        let left = self.redrive_dead_records(&admin, &admin.describe_queue(&self.group).await?, report).await?;
+        let Some(topic) = self.dead_letter_topic.as_deref() else { return Ok(()) };
         if self.is_dry_run {
-            return self.redrive_all(client, None, report).await;
+            return self.redrive_all(client, topic, left, None, report).await;
         }
-        let (progress, member) = Box::pin(Progress::lock(client, self)).await?;
-        let result = self.redrive_all(client, Some(&progress), report).await;
+        let (progress, member) = Box::pin(Progress::lock(client, self, topic)).await?;
+        let result = self.redrive_all(client, topic, left, Some(&progress), report).await;
         let closed = member.close().await;
         result.and(closed.map_err(RedriveError::from))
     }
@@ -161,11 +184,23 @@ impl Redrive {
     async fn redrive_all(
         &self,
         client: &Client,
+        dead_letter_topic: &str,
+        left: u64,
         progress: Option<&Progress>,
         report: &mut RedriveReport,
     ) -> Result<(), RedriveError> {
         let admin = client.admin();
-        let ranges = dead_letters_to_redrive(&admin, &self.group, &self.dead_letter_topic).await?;
+        let Remaining { ranges, gaps } = find_remaining(&admin, &self.group, dead_letter_topic).await?;
+        for (partition, gap) in gaps {
+            if !self.skips_missing {
+                let (first, last) = (gap.start.get(), gap.end.get() - 1);
+                return Err(RedriveError::Gap { topic: dead_letter_topic.to_owned(), partition, first, last });
+            }
+            if let Some(progress) = progress {
+                progress.store(&admin, partition, gap.end).await?;
+            }
+            report.deleted += gap.end.distance_from(gap.start);
+        }
         let mut sources = BTreeMap::new();
         let partitions = admin.describe_queue(&self.group).await?;
         for of_topic in partitions.chunk_by(|one, next| one.topic == next.topic) {
@@ -194,6 +229,7 @@ impl Redrive {
         let producer = (self.republishes && !self.is_dry_run).then(|| client.producer(config)).transpose()?;
         let mut run = RedriveRun {
             options: self,
+            dead_letter_topic,
             client,
             sources,
             other_topics: BTreeMap::new(),
@@ -201,7 +237,7 @@ impl Redrive {
             producer,
             progress,
             report,
-            left: self.records_max,
+            left,
         };
         for (partition, range) in ranges.into_iter().filter(|(_, range)| !range.is_empty()) {
             Box::pin(run.redrive_partition(partition, range)).await?;
@@ -212,6 +248,7 @@ impl Redrive {
 
 struct RedriveRun<'a> {
     options: &'a Redrive,
+    dead_letter_topic: &'a str,
     client: &'a Client,
     sources: BTreeMap<TopicName, SourceTopic>,
     /// The other topics that dead letters have named, and why their originals are missing.
@@ -229,9 +266,10 @@ struct RedriveRun<'a> {
 impl RedriveRun<'_> {
     /// Redrives the dead letters in one partition of the dead-letter topic.
     async fn redrive_partition(&mut self, partition: PartitionId, range: OffsetRange) -> Result<(), RedriveError> {
-        let Redrive { dead_letter_topic: topic, pending_max, timeout, .. } = self.options;
+        let Redrive { pending_max, timeout, .. } = self.options;
+        let topic = self.dead_letter_topic;
         let batch_records = (pending_max / 2).clamp(1, BATCH_RECORDS_MAX);
-        let config = ConsumerConfig::default().offset_reset(OffsetReset::Earliest).poll_records_max(batch_records);
+        let config = ConsumerConfig::default().poll_records_max(batch_records);
         let mut consumer = self.client.consumer(config);
         consumer.assign([(topic, partition, StartAt::Offset(range.start))]).await?;
         // If the progress can't be stored, each further redrive would deliver the first batch again.
@@ -245,7 +283,7 @@ impl RedriveRun<'_> {
                     let stall = consumer.stalled().pop();
                     let reason =
                         stall.map_or_else(|| "the broker has sent no records".to_owned(), |stall| stall.message);
-                    return Err(RedriveError::Silence { topic: topic.clone(), partition, waited: *timeout, reason });
+                    return Err(RedriveError::Silence { topic: topic.to_owned(), partition, waited: *timeout, reason });
                 }
                 continue;
             };
@@ -418,14 +456,13 @@ impl RedriveRun<'_> {
     }
 
     fn list_missing(&mut self, letter: &DeadLetter<'_>, reason: MissingReason) {
-        if self.report.missing_originals.len() < MISSING_LISTED_MAX {
-            self.report.missing_originals.push(MissingOriginal {
-                topic: letter.topic.to_string(),
-                partition: letter.partition.get(),
-                offset: letter.offset.get(),
-                reason,
-                can_be_republished: self.copy_to_republish(letter).is_some(),
-            });
-        }
+        let can_be_republished = self.copy_to_republish(letter).is_some();
+        self.report.list_missing(MissingOriginal {
+            topic: letter.topic.to_string(),
+            partition: letter.partition.get(),
+            offset: letter.offset.get(),
+            reason,
+            can_be_republished,
+        });
     }
 }

@@ -23,6 +23,7 @@ mod local_replica;
 mod log_moves;
 mod moved;
 mod open;
+mod queue_holds;
 mod read_backs;
 mod recovery_report;
 mod reopen;
@@ -60,6 +61,9 @@ pub use confirm::NewestVersion;
 pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
 pub use log_moves::LogDirReplica;
+pub(crate) use queue_holds::Expired;
+#[cfg(test)]
+pub(crate) use queue_holds::tests::Coordinators;
 pub(crate) use read_backs::ReadBack;
 
 use assignment::assignment;
@@ -68,6 +72,7 @@ use last_run::{open_error, reject_mixed_clusters, reject_unclean_clones};
 use local_replica::{LocalReplica, LocalReplicas, Work};
 use log_moves::LogMoves;
 use moved::Disposal;
+use queue_holds::QueueHolds;
 use read_backs::ReadBacks;
 
 /// Interval at which a stopping broker checks if producers still wait for a response.
@@ -100,6 +105,7 @@ pub struct Partitions {
     known_metadata: Arc<MetadataMemory>,
     /// Unset until this broker can reach the controllers.
     newest_version: OnceLock<NewestVersion>,
+    queue_holds: QueueHolds,
     log_moves: LogMoves,
     pub(crate) read_backs: ReadBacks,
 }
@@ -179,6 +185,7 @@ impl Partitions {
             directory_work: TaskTracker::new(),
             known_metadata,
             newest_version: OnceLock::new(),
+            queue_holds: QueueHolds::default(),
             log_moves: LogMoves::default(),
             read_backs: ReadBacks::new(settings.scrub_bytes_per_second_max),
         };

@@ -15,6 +15,9 @@ pub const BATCH_BYTES_MAX: u32 = 64 << 20;
 /// The topic config that lets share groups write their dead letters to the topic (KIP-1191).
 pub const ACCEPTS_DEAD_LETTERS_KEY: &str = "errors.deadletterqueue.group.enable";
 
+/// The topic config that limits the time for which expired records stay for queues.
+const QUEUE_WAIT_KEY: &str = "retention.queue.wait.max.ms";
+
 /// The safety with which a replica must have stored a record before it acknowledges it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -125,6 +128,9 @@ pub struct TopicConfig {
     pub retention_ms: Option<u64>,
     /// The size of a partition in bytes above which its oldest segments are deleted. `None`: no limit.
     pub retention_bytes: Option<u64>,
+    /// The most milliseconds beyond `retention_ms` for which records stay that a queue has not finished. `None`: no
+    /// limit.
+    pub queue_wait_ms_max: Option<u64>,
     pub cleanup_policy: CleanupPolicy,
     /// An earlier `cleanup.policy` of the topic has compacted it. No config sets this: the metadata remembers it.
     pub was_compacted: bool,
@@ -160,6 +166,7 @@ impl Default for TopicConfig {
             min_insync_replicas: 2,
             retention_ms: Some(7 * 24 * 3600 * 1000),
             retention_bytes: None,
+            queue_wait_ms_max: None,
             cleanup_policy: CleanupPolicy::Delete,
             was_compacted: false,
             delete_retention_ms: 24 * 3600 * 1000,
@@ -189,6 +196,14 @@ pub struct ConfigKeyInfo {
     pub help: &'static str,
 }
 
+impl ConfigKeyInfo {
+    /// Returns the default in a topic that has `overrides`. Dead letters do not expire: they wait for a redrive.
+    pub fn default_with(&self, overrides: &BTreeMap<String, String>) -> &'static str {
+        let has_dead_letters = || overrides.get(ACCEPTS_DEAD_LETTERS_KEY).is_some_and(|value| value == "true");
+        if self.key == "retention.ms" && has_dead_letters() { "-1" } else { self.default }
+    }
+}
+
 /// The reason why a topic config was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
@@ -216,6 +231,8 @@ topic_config_keys! {
         "a segment is deleted once its newest record has this age";
     "retention.bytes", "-1", "-1 (no limit) or a whole number of bytes",
         "the oldest segments are deleted while a partition is larger than this";
+    "retention.queue.wait.max.ms", "-1", "-1 (no limit) or a whole number of milliseconds",
+        "how long beyond retention.ms a segment stays while a queue has not finished its records";
     "cleanup.policy", "delete", "delete, compact, compact,delete or empty",
         "delete: segments are deleted by age and size; compact: the newest record of each key is retained; \
          empty: all records are retained";
@@ -246,7 +263,7 @@ topic_config_keys! {
          (none), once the others had time to return (balanced), immediately (proactive)";
     "errors.deadletterqueue.group.enable", "false", "true or false",
         "whether this topic accepts dead letters from queues, and rejects records from clients; its name must also \
-         begin with \"dlq.\"";
+         begin with \"dlq.\"; makes -1 the default of retention.ms";
     "remote.storage.enable", "false", "true or false",
         "whether records are uploaded to the bucket (tiered storage); not for compacted topics";
     "local.retention.ms", "-2", "-2 or -1 (as retention.ms), or a whole number of milliseconds",
@@ -292,6 +309,9 @@ impl TopicConfig {
         for (key, value) in overrides {
             config.set(key, value)?;
         }
+        if config.accepts_dead_letters && !overrides.contains_key("retention.ms") {
+            config.retention_ms = None;
+        }
         if config.durability == Durability::Replicated {
             kafka::check_no_flush(overrides)?;
         }
@@ -306,6 +326,7 @@ impl TopicConfig {
             [
                 by_retention(config.retention_ms),
                 by_retention(config.retention_bytes),
+                by_retention(config.queue_wait_ms_max),
                 by_compaction(config.compaction_lag_ms_min),
                 by_compaction(config.delete_retention_ms),
                 by_compaction(config.dirty_millionths_min.into()),
@@ -348,6 +369,7 @@ impl TopicConfig {
             "min.insync.replicas" => self.min_insync_replicas = number(1, 32)? as u32,
             "retention.ms" => self.retention_ms = optional()?,
             "retention.bytes" => self.retention_bytes = optional()?,
+            QUEUE_WAIT_KEY => self.queue_wait_ms_max = optional()?,
             "cleanup.policy" => {
                 self.cleanup_policy = match value {
                     "delete" => CleanupPolicy::Delete,
@@ -444,6 +466,17 @@ mod tests {
     fn the_table_states_the_real_defaults() {
         let stated = TOPIC_CONFIG_KEYS.iter().map(|i| (i.key.to_owned(), i.default.to_owned())).collect();
         assert_eq!(TopicConfig::from_overrides(&stated).unwrap(), TopicConfig::default());
+    }
+
+    #[test]
+    fn dead_letters_expire_only_if_a_retention_is_set() {
+        let mut overrides = BTreeMap::from([(ACCEPTS_DEAD_LETTERS_KEY.to_owned(), "true".to_owned())]);
+        assert_eq!(TopicConfig::from_overrides(&overrides).unwrap().retention_ms, None);
+        let described = kafka::describe_topic_configs(&overrides).into_iter().find(|row| row.key == "retention.ms");
+        let listed = kafka::listed_topic_configs(&overrides).find(|row| row.key == "retention.ms");
+        assert_eq!((described.unwrap().value.as_str(), listed.unwrap().default), ("-1", "-1"));
+        overrides.insert("retention.ms".to_owned(), "5".to_owned());
+        assert_eq!(TopicConfig::from_overrides(&overrides).unwrap().retention_ms, Some(5));
     }
 
     #[test]

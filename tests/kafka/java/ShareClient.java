@@ -104,7 +104,8 @@ public class ShareClient extends JavaClient {
                     deliveries.add(record.offset() + "#" + record.deliveryCount().get());
                     worker.acknowledge(record, decisions.get((int) record.offset()));
                 }
-                return deliveries.size() >= 5 && positions(admin, queue).equals(List.of("0:3+0"));
+                // The offsets 1 and 2 stay as dead records, which are no lag.
+                return deliveries.size() >= 5 && positions(admin, queue).equals(List.of("0:1+0"));
             });
         }
         same(deliveries, List.of("0#1", "1#1", "2#1", "2#2", "2#3"));

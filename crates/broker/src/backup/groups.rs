@@ -115,7 +115,7 @@ impl Coordinators {
     ) -> Result<(CatalogGroup, BTreeSet<TopicPartition>), RequestError> {
         let mut not_stored = BTreeSet::new();
         let request = if is_queue {
-            Request::Share(id.clone(), ShareRequest::Describe { is_ordered: false, log_starts: [].into() })
+            Request::Share(id.clone(), ShareRequest::Describe { config: Box::default(), log_starts: [].into() })
         } else {
             Request::FetchOffsets { group: id.clone(), partitions: None, require_stable: false, member: None }
         };

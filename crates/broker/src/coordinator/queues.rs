@@ -1,6 +1,6 @@
 //! The coordinator's part in queues: stores the state that leaders send, and describes how far the queues are.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -9,8 +9,10 @@ use highwater_coordination::group::{
 };
 use highwater_coordination::share::{Save, StoredWindow, WindowUsage};
 use highwater_security::ShareOwner;
-use highwater_types::share::{QueueStatus, ShareOrdering};
-use highwater_types::{ErrorCode, GroupId, HostPort, MemberId, Offset, PartitionId, RequestError, TopicPartition};
+use highwater_types::share::QueueStatus;
+use highwater_types::{
+    ErrorCode, GroupId, HostPort, MemberId, Offset, PartitionId, RequestError, TopicId, TopicPartition,
+};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -115,6 +117,19 @@ impl Coordinators {
         }
     }
 
+    /// Returns the lowest offsets in `topics` that the queues of one coordinator have not finished.
+    pub(crate) async fn queue_starts(
+        &self,
+        shard: PartitionId,
+        topics: BTreeSet<TopicId>,
+    ) -> Result<BTreeMap<TopicPartition, Offset>, RequestError> {
+        match self.groups.call(shard, Request::FindQueueStarts(topics)).await {
+            Ok(Response::QueueStarts(starts)) => Ok(starts),
+            Ok(other) => Err(unexpected_response(&other)),
+            Err(error) => Err(call_error(error, &self.partitions.image(), Error::code)),
+        }
+    }
+
     fn is_full(&self, group: &GroupId, in_shard: WindowUsage) -> bool {
         let StoredRecords { by_shard, bytes_max } = &self.stored_records;
         let is_full = |total| WindowUsage { total, ..in_shard }.is_full(*bytes_max);
@@ -153,8 +168,8 @@ impl Coordinators {
         group: &GroupId,
         log_starts: BTreeMap<TopicPartition, Offset>,
     ) -> Result<StoredQueue, RequestError> {
-        let is_ordered = self.link.image().share_config(group).ordering == ShareOrdering::Key;
-        match self.ask_share(group, ShareRequest::Describe { is_ordered, log_starts }).await? {
+        let config = Box::new(self.link.image().share_config(group));
+        match self.ask_share(group, ShareRequest::Describe { config, log_starts }).await? {
             ShareResponse::Described { members, partitions, .. } => {
                 let tokens = partitions.iter().map(|(tp, (token, _))| (*tp, *token)).collect();
                 let partitions = partitions.into_iter().map(|(tp, (_, status))| (tp, status)).collect();
@@ -203,7 +218,7 @@ impl Coordinators {
         for (tp, at_leader) in &mut at_leaders {
             at_leader.loaded.take_if(|(token, _)| tokens[tp] != Some(*token));
             let status = &queue.partitions[tp];
-            if at_leader.loaded.is_none() && status.unfinished() > 0 && status.start_offset < at_leader.log_start {
+            if at_leader.loaded.is_none() && status.in_window() > 0 && status.start_offset < at_leader.log_start {
                 log_starts.insert(*tp, at_leader.log_start);
             }
         }
@@ -222,9 +237,11 @@ impl Coordinators {
             // No leader has noticed yet that the log has deleted records which the queue has not read.
             status.counters.deleted += at_leader.log_start.distance_from(status.read_offset);
             status.read_offset = status.read_offset.max(at_leader.log_start);
-            if status.unfinished() == 0 {
+            if status.in_window() == 0 {
                 status.start_offset = status.read_offset;
             }
+            status.held_past_retention =
+                at_leader.expired_end.distance_from(status.start_offset.max(at_leader.log_start));
             status.high_watermark = Some(at_leader.high_watermark);
         }
         queue

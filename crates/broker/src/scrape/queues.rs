@@ -100,6 +100,7 @@ fn write_gauges(group: &str, topic: &str, partitions: &[&QueueStatus], page: &mu
         ("delayed", sum(|status| Some(status.delayed))),
         ("blocked", sum(|status| Some(status.blocked))),
         ("dead_letter_pending", sum(|status| Some(status.dead_letters_pending))),
+        ("dead", sum(|status| Some(status.dead))),
         ("unread", sum(QueueStatus::unread)),
     ];
     for (state, records) in states {

@@ -126,7 +126,12 @@ impl LedSharePartition {
         self.wait_until_saved(save, Instant::now() + SAVE_TIMEOUT).await
     }
 
-    /// Puts finished records back into the window: see [`ShareRequests::redrive`](super::ShareRequests::redrive).
+    pub(super) async fn dead_records(&self, from: Offset, records_max: usize) -> Result<Vec<Offset>, RequestError> {
+        self.wait_until_loaded(Instant::now() + SAVE_TIMEOUT).await?;
+        self.serve(|loaded, _| loaded.queue.dead_records(from).take(records_max).collect())?.ok_or_else(unloaded)
+    }
+
+    /// Makes finished and dead records available: see [`ShareRequests::redrive`](super::ShareRequests::redrive).
     pub(super) async fn redrive(
         &self,
         offsets: &[Offset],
@@ -146,6 +151,8 @@ impl LedSharePartition {
         };
         let read = self.read_each(in_log.into_iter(), self.config().isolation, collect).await;
         read.map_err(|error| self.shares.partition_error(&error))?;
+        // A dead record that compaction has removed would otherwise hold back retention forever.
+        self.serve(|loaded, _| missing.iter().for_each(|at| loaded.queue.drop_missing(*at..at.next())))?;
         missing.extend(beyond);
         if stops_at_missing && let Some(stop) = offsets.iter().position(|offset| missing.contains(offset)) {
             records.retain(|record| offsets[..stop].contains(&record.offset));

@@ -1,9 +1,11 @@
 //! The calls between the leaders of partitions and the coordinators of share groups: both their ends.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use highwater_coordination::group::OpenSharePartition;
 use highwater_coordination::partition_for_id;
 use highwater_coordination::share::{Save, StoredWindow, WindowChange};
@@ -11,13 +13,14 @@ use highwater_diagnostics::JsonReport;
 use highwater_metadata::ClusterImage;
 use highwater_proto::internal::share_partitions_client::SharePartitionsClient;
 use highwater_proto::{internal as wire, request_error, topic_id_bytes};
+use highwater_transport::Peers;
 use highwater_types::{
     ErrorCode, GROUPS_TOPIC, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition,
 };
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use super::ShareRequests;
 use super::led::LedSharePartition;
@@ -30,14 +33,54 @@ use crate::share_rpc::{SharePartitionId, client, id_to_wire};
 /// The time after which a call is sent again, although its receiver still leads.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+fn topic_from_wire(topic_id: &[u8]) -> Result<TopicId, RequestError> {
+    TopicId::from_slice(topic_id).ok_or_else(|| RequestError::invalid("a topic id is 16 bytes long"))
+}
+
 fn partition_from_wire(topic_id: &[u8], partition: u32) -> Result<TopicPartition, RequestError> {
-    let topic = TopicId::from_slice(topic_id).ok_or_else(|| RequestError::invalid("a topic id is 16 bytes long"))?;
-    Ok(TopicPartition::new(topic, PartitionId::new(partition)))
+    Ok(TopicPartition::new(topic_from_wire(topic_id)?, PartitionId::new(partition)))
 }
 
 fn id_from_wire(id: Option<wire::SharePartitionId>) -> Result<SharePartitionId, RequestError> {
     let id = id.unwrap_or_default();
     Ok((names::any_group_id(&id.group_id)?, partition_from_wire(&id.topic_id, id.partition)?))
+}
+
+/// Asks all coordinators of groups for the lowest offsets in `topics` that queues have not finished. Fails unless each
+/// of them responds.
+pub(super) async fn find_queue_starts(
+    peers: Peers,
+    image: Arc<ClusterImage>,
+    topics: BTreeSet<TopicId>,
+) -> Result<BTreeMap<TopicPartition, Offset>, String> {
+    let mut by_leader: BTreeMap<_, Vec<u32>> = BTreeMap::new();
+    for (tp, state) in image.topic_by_name(GROUPS_TOPIC).into_iter().flat_map(|topic| topic.iter()) {
+        let leader = state.leader.and_then(|leader| image.broker(leader));
+        let leader = leader.ok_or_else(|| format!("partition {} of {GROUPS_TOPIC} has no leader", tp.partition))?;
+        by_leader.entry((leader.id, &leader.internal_endpoint)).or_default().push(tp.partition.get());
+    }
+    let mut calls = Vec::new();
+    for ((broker, endpoint), coordinator_partitions) in by_leader {
+        let topic_ids = topics.iter().copied().map(topic_id_bytes).collect();
+        let request = wire::FindQueueStartsRequest { coordinator_partitions, topic_ids };
+        let mut client = client(&peers, endpoint);
+        calls.push(async move {
+            match timeout(CALL_TIMEOUT, client.find_queue_starts(request)).await {
+                Ok(Ok(response)) => Ok(response.into_inner().starts),
+                // A broker of the previous release deletes expired records without regard to queues anyway.
+                Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(Vec::new()),
+                Ok(Err(status)) => Err(format!("broker {broker}: {}", request_error(&status).message)),
+                Err(_) => Err(format!("broker {broker} did not respond within {CALL_TIMEOUT:?}")),
+            }
+        });
+    }
+    let mut starts = BTreeMap::new();
+    for start in try_join_all(calls).await?.into_iter().flatten() {
+        let tp = partition_from_wire(&start.topic_id, start.partition).map_err(|error| error.message)?;
+        let lowest = starts.entry(tp).or_insert(Offset::MAX);
+        *lowest = Offset::new(start.offset).min(*lowest);
+    }
+    Ok(starts)
 }
 
 impl LedSharePartition {
@@ -175,12 +218,28 @@ impl NodeCalls {
             Ok(wire::DescribedSharePartition {
                 high_watermark: positions.map(|positions| positions.high_watermark.get()),
                 log_start_offset: positions.map_or(0, |positions| positions.log_start.get()),
+                expired_end_offset: self.shares.partitions().expired_end(tp).get(),
                 token: loaded.as_ref().map_or(0, |(token, _)| *token),
                 status: loaded.map(|(_, status)| status.to_json()).unwrap_or_default().into(),
             })
         };
         let partitions = request.ids.into_iter().map(describe).collect::<Result<_, RequestError>>()?;
         Ok(wire::DescribeSharePartitionsResponse { partitions })
+    }
+
+    pub async fn find_queue_starts(
+        &self,
+        request: wire::FindQueueStartsRequest,
+    ) -> Result<wire::FindQueueStartsResponse, RequestError> {
+        let topics: BTreeSet<_> = request.topic_ids.iter().map(|id| topic_from_wire(id)).collect::<Result<_, _>>()?;
+        let shards = request.coordinator_partitions.into_iter().map(PartitionId::new);
+        let found = try_join_all(shards.map(|shard| self.coordinators.queue_starts(shard, topics.clone()))).await?;
+        let to_wire = |(tp, offset): (TopicPartition, Offset)| wire::QueueStart {
+            topic_id: topic_id_bytes(tp.topic),
+            partition: tp.partition.get(),
+            offset: offset.get(),
+        };
+        Ok(wire::FindQueueStartsResponse { starts: found.into_iter().flatten().map(to_wire).collect() })
     }
 
     /// Returns once the records are committed. The caller limits the time.

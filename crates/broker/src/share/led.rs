@@ -252,8 +252,8 @@ impl LedSharePartition {
         {
             tracing::warn!(
                 group = %self.group, partition = %self.partition.tp(), records, %log_start, held_back,
-                "records were deleted before a queue had finished them; keep records for longer than any backlog or \
-                 delay"
+                "records were deleted before a queue had finished them; check retention.bytes and \
+                 retention.queue.wait.max.ms of the topic"
             );
         }
     }

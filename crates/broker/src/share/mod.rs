@@ -33,7 +33,7 @@ use highwater_replica::partition::{PartitionError, partition_error};
 use highwater_replica::{Clock, Partitions, Tasks};
 use highwater_security::{Operation, ShareOwner};
 use highwater_settings::Limits;
-use highwater_types::share::{Intervention, QueueCounters, QueueStatus};
+use highwater_types::share::{Intervention, QueueCounters, QueueStatus, ShareStart};
 use highwater_types::{ErrorCode, GroupId, MemberId, Offset, PartitionId, RequestError, TopicId, TopicPartition};
 use parking_lot::Mutex;
 
@@ -105,6 +105,10 @@ impl ShareRequests {
         entropy: Arc<dyn Entropy>,
         limits: Limits,
     ) -> Arc<Self> {
+        let peers = link.peers().clone();
+        records
+            .partitions
+            .find_queue_starts_with(move |image, topics| calls::find_queue_starts(peers.clone(), image, topics));
         Arc::new(Self {
             records,
             quotas,
@@ -137,12 +141,14 @@ impl ShareRequests {
     }
 
     /// Returns the share-partition of the current leader epoch, and begins to load it if necessary. Fails if this
-    /// broker does not lead the partition, or if the caller has its share of the share-partitions.
+    /// broker does not lead the partition, or if the caller has its share of the share-partitions. `default_start`
+    /// applies if the group has neither a start offset in the partition nor a config for it.
     fn find(
         self: &Arc<Self>,
         caller: &Caller,
         group: &GroupId,
         tp: TopicPartition,
+        default_start: ShareStart,
     ) -> Result<Arc<LedSharePartition>, RequestError> {
         let partition = self.partitions().find(tp).map_err(|error| self.partition_error(&error))?;
         let epoch = partition.leader_positions().map_err(|error| self.partition_error(&error))?.leader_epoch;
@@ -160,7 +166,7 @@ impl ShareRequests {
             all.add_to_totals(&replaced);
         }
         drop(all);
-        self.tasks.spawn(task::run(Arc::clone(&led)));
+        self.tasks.spawn(task::run(Arc::clone(&led), default_start));
         Ok(led)
     }
 
@@ -192,10 +198,10 @@ impl ShareRequests {
         }
     }
 
-    /// Delivers finished records of a group again. Returns once that is durable, with the offsets at which the log has
-    /// no record for the group. Fails with `Throttled` if the window has no room, and with `Conflict` while the dead
-    /// letter of one of the records is being written. With `stops_at_missing`, only the offsets that are listed before
-    /// the first missing one are delivered.
+    /// Delivers finished or dead records of a group again. Returns once that is durable, with the offsets at which the
+    /// log has no record for the group. Fails with `Throttled` if the window has no room, and with `Conflict` while the
+    /// dead letter of one of the records is being written. With `stops_at_missing`, only the offsets that are listed
+    /// before the first missing one are delivered.
     pub async fn redrive(
         self: &Arc<Self>,
         caller: &Caller,
@@ -210,10 +216,25 @@ impl ShareRequests {
             let why = format!("a redrive can have {REDRIVE_OFFSETS_MAX} offsets at most, and no negative one");
             return Err(RequestError::invalid(why));
         }
-        let led = self.find(caller, &group, partition)?;
+        let led = self.find(caller, &group, partition, ShareStart::Earliest)?;
         let details = format!("{} records of {}", offsets.len(), partition_name(&self.partitions().image(), partition));
         let change = AdminChange::begin(caller, "redrive", group.as_str())?.with_details(details);
         change.end(led.redrive(&offsets, stops_at_missing).await)
+    }
+
+    /// Returns the oldest dead records of a group from the offset `from` on, for a [`redrive`](Self::redrive).
+    pub async fn dead_records(
+        self: &Arc<Self>,
+        caller: &Caller,
+        group: &GroupId,
+        partition: TopicPartition,
+        from: Offset,
+        records_max: usize,
+    ) -> Result<Vec<Offset>, RequestError> {
+        self.access().check_group(caller, Operation::Read, group.as_str())?;
+        self.access().topics(caller, Operation::Read).check(partition.topic)?;
+        let led = self.find(caller, group, partition, ShareStart::Earliest)?;
+        led.dead_records(from, records_max.min(REDRIVE_OFFSETS_MAX)).await
     }
 
     /// Releases or rejects one unfinished record of a group, whichever worker holds it. Returns once that is durable.
@@ -227,7 +248,7 @@ impl ShareRequests {
     ) -> Result<(), RequestError> {
         self.access().check_group(caller, Operation::Read, group.as_str())?;
         self.access().topics(caller, Operation::Read).check(partition.topic)?;
-        let led = self.find(caller, &group, partition)?;
+        let led = self.find(caller, &group, partition, ShareStart::Earliest)?;
         let action = match intervention {
             Intervention::Release => "release record",
             Intervention::Reject => "reject record",

@@ -11,6 +11,7 @@ use std::time::Duration;
 use highwater_coordination::share::{FetchLimit, SaveNumber, SessionEnd};
 use highwater_security::{Operation, Principal};
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::share::ShareStart;
 use highwater_types::{ErrorCode, GroupId, MemberId, RequestError, TopicPartition};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -27,6 +28,7 @@ const MEMBER_ID_BYTES_MAX: usize = 36;
 pub struct ShareSession {
     pub(super) shares: Arc<ShareRequests>,
     pub(super) state: Arc<SessionState>,
+    default_start: ShareStart,
 }
 
 pub(super) struct SessionState {
@@ -54,7 +56,8 @@ type PendingSave = (Arc<LedSharePartition>, SaveNumber);
 
 impl ShareRequests {
     /// Opens a session, which replaces the one that the member has at this broker. `number` grows with each session of
-    /// the member, or is 0 if the client does not number them.
+    /// the member, or is 0 if the client does not number them. `default_start` applies to the partitions that the
+    /// session is the first to read, unless the group sets `share.auto.offset.reset`.
     ///
     /// Fails with `ShareSessionNotFound` if the member's current session has a higher number or another user, and with
     /// `ShareSessionLimitReached` beyond the user's share of `limits.share_sessions_max`.
@@ -64,6 +67,7 @@ impl ShareRequests {
         group: GroupId,
         member: MemberId,
         number: u64,
+        default_start: ShareStart,
     ) -> Result<ShareSession, RequestError> {
         self.access().check_group(caller, Operation::Read, group.as_str())?;
         if member.as_str().len() > MEMBER_ID_BYTES_MAX {
@@ -105,7 +109,7 @@ impl ShareRequests {
         let state =
             Arc::new(SessionState { group, member, principal, fetch_limit, arrival, number, ended, partitions });
         sessions.insert(key, OpenSession { state: Arc::clone(&state), slot });
-        Ok(ShareSession { shares: Arc::clone(self), state })
+        Ok(ShareSession { shares: Arc::clone(self), state, default_start })
     }
 }
 
@@ -179,7 +183,7 @@ impl ShareSession {
         let mut permissions = self.shares.access().topics(caller, Operation::Read);
         let find = |tp: TopicPartition| {
             permissions.check(tp.topic)?;
-            let led = self.shares.find(caller, self.group(), tp)?;
+            let led = self.shares.find(caller, self.group(), tp, self.default_start)?;
             self.state.partitions.lock().insert(tp);
             Ok(led)
         };

@@ -47,7 +47,7 @@ impl Drop for Subscribed<'_> {
 }
 
 /// Runs a share-partition until its leader epoch ends, the coordinator rejects it, or it is idle.
-pub(super) fn run(led: Arc<LedSharePartition>) -> impl Future<Output = ()> {
+pub(super) fn run(led: Arc<LedSharePartition>, default_start: ShareStart) -> impl Future<Output = ()> {
     let guard = UnloadOnDrop(led);
     async move {
         let guard = guard;
@@ -55,7 +55,7 @@ pub(super) fn run(led: Arc<LedSharePartition>) -> impl Future<Output = ()> {
         let loaded = tokio::select! {
             biased;
             error = led.follow_log() => Err(error),
-            loaded = led.load() => loaded,
+            loaded = led.load(default_start) => loaded,
         };
         match loaded {
             Ok(loaded) => led.set_loaded(loaded),
@@ -121,12 +121,12 @@ impl LedSharePartition {
     }
 
     /// Opens the state at the coordinator. Tries again while the coordinator is away and somebody may wait.
-    async fn load(&self) -> Result<Loaded, RequestError> {
+    async fn load(&self, default_start: ShareStart) -> Result<Loaded, RequestError> {
         let began = Instant::now();
         let mut pause = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
         let mut start_offset = None;
         loop {
-            match self.try_load(&mut start_offset).await {
+            match self.try_load(default_start, &mut start_offset).await {
                 Ok(loaded) => return Ok(loaded),
                 Err(error) if error.code == ErrorCode::GroupIdNotFound => return Err(error),
                 Err(error) if error.code == ErrorCode::FencedLeaderEpoch => return Err(reloading(&error.message)),
@@ -141,10 +141,15 @@ impl LedSharePartition {
 
     /// `start_offset` keeps the result of `share.auto.offset.reset` from the first attempt, so that a group with
     /// `latest` does not skip the records that arrive while its coordinator is away.
-    async fn try_load(&self, start_offset: &mut Option<Offset>) -> Result<Loaded, RequestError> {
+    async fn try_load(
+        &self,
+        default_start: ShareStart,
+        start_offset: &mut Option<Offset>,
+    ) -> Result<Loaded, RequestError> {
         let start_offset = match *start_offset {
             Some(offset) => offset,
-            None => *start_offset.insert(self.find_start().await.map_err(|error| self.shares.partition_error(&error))?),
+            None => *start_offset
+                .insert(self.find_start(default_start).await.map_err(|error| self.shares.partition_error(&error))?),
         };
         // Each attempt has its own token, so that a delayed one can't make an earlier state the current one again.
         let token = self.shares.entropy.next_u64();
@@ -179,10 +184,10 @@ impl LedSharePartition {
     }
 
     /// Returns the offset at which the group begins if it has no state yet.
-    async fn find_start(&self) -> Result<Offset, PartitionError> {
+    async fn find_start(&self, default_start: ShareStart) -> Result<Offset, PartitionError> {
         let config = self.config();
         let find = |at| self.partition.find_offset(self.epoch, at, config.isolation);
-        let at = match config.start {
+        let at = match config.start.unwrap_or(default_start) {
             ShareStart::Earliest => OffsetAt::Earliest,
             ShareStart::Latest => OffsetAt::Latest,
             ShareStart::ByDuration(age) => {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use highwater_client::{Acks, Client, Compression, Delivery, Producer, ProducerConfig, ProducerRecord, TopicRef};
+use highwater_client::{Acks, Compression, Delivery, Producer, ProducerConfig, ProducerRecord, TopicRef};
 use highwater_record_tools::{RecordContent, json_record, key_from_field, split_key_value};
 use highwater_schema::Encoder;
 use highwater_server::EndSignal;
@@ -196,21 +196,8 @@ impl Produce {
         Ok(())
     }
 
-    /// Returns the topic's `retention.ms` if it ends before the delivery time, and the user may see it.
-    async fn retention_below_delay(&self, client: &Client) -> Option<i64> {
-        let delay_ms = self.delivery_time_ms()?.saturating_sub(now().get());
-        let configs = client.admin().describe_topic_configs(self.topic.name()).await.ok()?;
-        let value = |key: &str| configs.iter().find(|config| config.key == key).map(|config| &config.value);
-        let retention_ms = value("retention.ms")?.parse().ok()?;
-        (value("cleanup.policy")?.contains("delete") && (0..delay_ms).contains(&retention_ms)).then_some(retention_ms)
-    }
-
-    /// Also returns the number of partitions of the topic, if the input's format needs it and the topic exists.
     async fn create_producer(&self) -> Outcome<(Producer, Option<usize>)> {
         let client = self.connect.connect().await?;
-        if let Some(ms) = Box::pin(self.retention_below_delay(&client)).await {
-            print_message(format!("warning: the topic's retention.ms={ms} can delete the records before they are due"));
-        }
         let mut config = ProducerConfig::default().acks(self.acks).compression(self.compression);
         config.linger = Duration::from_millis(self.linger_ms);
         config.batch_bytes = self.batch_bytes.unwrap_or(config.batch_bytes);

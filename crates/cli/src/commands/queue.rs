@@ -56,7 +56,7 @@ enum QueueCommand {
     Release(intervene::RecordArgs),
     /// Reject an unfinished record to unblock its key.
     ///
-    /// The record goes to the dead-letter topic, or is skipped if the queue has none.
+    /// The record goes to the dead-letter topic, or waits for a redrive if the queue has none.
     #[command(after_help = "Example:\n  highwater queue reject billing orders/3@17")]
     Reject(intervene::RecordArgs),
     Redrive(redrive::RedriveCommand),
@@ -228,16 +228,17 @@ impl Delete {
     }
 }
 
-/// Asks before the state of `partitions` is discarded, if it has dead letters that are not written yet.
+/// Asks before the state of `partitions` is discarded, if it has dead records, or dead letters that are not
+/// written yet.
 fn confirm_dropping_dead_letters<'a>(
     confirm: ConfirmArgs,
     partitions: impl Iterator<Item = &'a QueuePartition>,
 ) -> Outcome {
-    let pending: u64 = partitions.map(|of| of.status.dead_letters_pending).sum();
+    let pending: u64 = partitions.map(|of| of.status.dead_letters_pending + of.status.dead).sum();
     if pending == 0 || confirm.yes {
         return Ok(());
     }
-    crate::prompt::confirm(&format!("This drops {pending} dead letter(s) that are not written yet."))
+    crate::prompt::confirm(&format!("This drops {pending} dead letter(s) that are not in a dead-letter topic."))
 }
 
 /// Deletes a queue and then its configs, which it returns. Returns `None` if neither exists. After a failure, a second

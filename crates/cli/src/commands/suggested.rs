@@ -49,6 +49,7 @@ fn the_commands_that_findings_suggest_parse() {
         commands::remove_member(&group, "billing-2"),
         commands::describe_queue(&group),
         commands::delete_queue(&group),
+        commands::redrive(&group),
         commands::release_record(&group, &topic, partition, offset),
         commands::reject_record(&group, &topic, partition, offset),
         commands::enable_tiering(&topic),

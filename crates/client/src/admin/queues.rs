@@ -131,8 +131,8 @@ impl Admin {
         Coordinator::for_queue(&self.client, group).call(&what, self.deadline(), is_not_applied, send).await.map(drop)
     }
 
-    /// Delivers finished records of one partition again, to this queue only. Takes at most 1,000 offsets, and returns
-    /// those at which the log has no record any more. Records that are not finished stay as they are. With
+    /// Delivers finished or dead records of one partition again, to this queue only. Takes at most 1,000 offsets, and
+    /// returns those at which the log has no record any more. Other records stay as they are. With
     /// `stop_at_missing`, only the offsets that are listed before the first missing one are delivered.
     ///
     /// While the records do not fit into the queue's window, the request is retried. It is also repeated after a lost
@@ -153,6 +153,7 @@ impl Admin {
             partition: partition.get(),
             offsets: offsets.iter().map(|offset| offset.get()).collect(),
             stop_at_missing,
+            ..Default::default()
         };
         let send = |channel| {
             let request = request.clone();
@@ -160,6 +161,34 @@ impl Admin {
         };
         let response = call_leader(&self.client, &what, topic, partition, send).await?;
         Ok(response.missing_offsets.into_iter().map(Offset::new).collect())
+    }
+
+    /// Delivers the oldest dead records of one partition again, from the offset `from` on. A queue has dead records if
+    /// it has no dead-letter topic. One call takes at most `records_max` of them, and at most 1,000. Returns their
+    /// offsets in ascending order, each with whether the log still has the record.
+    ///
+    /// The request is repeated after a lost response, so further records may have been delivered again.
+    pub async fn redrive_dead_records(
+        &self,
+        group: &str,
+        topic: &str,
+        partition: PartitionId,
+        from: Offset,
+        records_max: u32,
+    ) -> Result<Vec<(Offset, bool)>, AdminError> {
+        let what = format!("redrive the dead records of {topic}-{partition} to queue {group:?}");
+        let request = &v1::RedriveRequest {
+            group_id: group.to_owned(),
+            topic_id: self.wire_topic_id(&what, topic).await?,
+            partition: partition.get(),
+            dead_records_max: records_max,
+            dead_from_offset: from.get(),
+            ..Default::default()
+        };
+        let send = |channel| async move { queues_client(channel).redrive(request.clone()).await };
+        let response = call_leader(&self.client, &what, topic, partition, send).await?;
+        let with_outcome = |offset: &i64| (Offset::new(*offset), !response.missing_offsets.contains(offset));
+        Ok(response.dead_offsets.iter().map(with_outcome).collect())
     }
 
     /// Releases or rejects one unfinished record of a queue, whichever worker holds it. That worker is not stopped, but

@@ -98,7 +98,7 @@ impl QueueDelivery {
         self.finish(AcknowledgeType::Refund)
     }
 
-    /// Says that the record can't be processed. It becomes a dead letter if the group has a topic for them.
+    /// Says that the record can't be processed. It becomes a dead letter, and waits for a redrive.
     pub fn reject(self) -> Confirmation {
         self.finish(AcknowledgeType::Reject)
     }

@@ -43,16 +43,15 @@ impl RedriveDeadLetters {
     async fn authorize_topics(&self, context: &PageContext) -> Result<Redrive, Problem> {
         let queue = self.queue.as_str();
         let config = context.api().image().share_config(&self.queue);
-        let Some(dead_letter_topic) = config.dead_letter_topic else {
-            return Err(Problem::bad_entry(format!("Queue {queue:?} has no dead-letter topic.")));
-        };
-        context.access().check_topic(&context.caller, Operation::Read, dead_letter_topic.as_str())?;
+        if let Some(topic) = &config.dead_letter_topic {
+            context.access().check_topic(&context.caller, Operation::Read, topic.as_str())?;
+        }
         for partition in context.client().await?.admin().describe_queue(queue).await? {
             context.access().check_topic(&context.caller, Operation::Read, partition.topic.as_str())?;
         }
         Ok(Redrive {
             group: queue.to_owned(),
-            dead_letter_topic: dead_letter_topic.to_string(),
+            dead_letter_topic: config.dead_letter_topic.map(|topic| topic.to_string()),
             pending_max: config.pending_max,
             records_max: self.records_max,
             republishes: false,
@@ -119,8 +118,8 @@ impl Change for RedriveDeadLetters {
             }));
         }
         let examined = report.redriven + report.missing + report.waiting;
-        let mut rows =
-            vec![("Dead-letter topic", dry_run.dead_letter_topic), ("To redrive", report.redriven.to_string())];
+        let mut rows = Vec::from_iter(dry_run.dead_letter_topic.map(|topic| ("Dead-letter topic", topic)));
+        rows.push(("To redrive", report.redriven.to_string()));
         rows.extend(missing.map(|missing| ("Blocked", format!("{} ({missing})", examined - report.redriven))));
         let question = format!("Redrive {} to {queue}?", count(report.redriven, "dead letter"));
         Ok(Preview::new(Tab::Queues, question, "Redrive", queue_link(queue))
@@ -177,6 +176,7 @@ fn redrive_error(error: RedriveError) -> RequestError {
         RedriveError::Produce(error) => (error.code, error.outcome),
         RedriveError::Consume(error) => (error.code(), Outcome::NotApplied),
         RedriveError::Setting(_) => (ErrorCode::InvalidRequest, Outcome::NotApplied),
+        RedriveError::Gap { .. } => (ErrorCode::Conflict, Outcome::NotApplied),
         RedriveError::Silence { .. } | RedriveError::Busy { .. } => (ErrorCode::Unavailable, Outcome::NotApplied),
     };
     RequestError { outcome, ..RequestError::new(code, error.to_string()) }
@@ -213,6 +213,7 @@ impl Change for Release {
             None if record.offset < status.start_offset => return rejected("it is finished"),
             None if record.offset >= status.read_offset => return rejected("the queue has not read it yet"),
             Some(RecordState::DeadLetterPending) => return rejected("its dead letter is pending"),
+            Some(RecordState::Dead) => return rejected("it is dead, and needs a redrive"),
             Some(RecordState::Blocked) => return rejected("an earlier record of its key blocks it"),
             Some(RecordState::Ready | RecordState::Delayed { .. }) => false,
             Some(RecordState::Locked { .. }) | None => true,

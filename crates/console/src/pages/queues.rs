@@ -49,7 +49,9 @@ pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
     } else {
         None
     };
-    let dead_letters = match context.api().image().share_config(&group).dead_letter_topic {
+    let config = context.api().image().share_config(&group);
+    let dead_letters = match config.dead_letter_topic {
+        None if config.drops_dead_records => DeadLetters::Dropped,
         None => DeadLetters::NoTopic,
         // The future is large, so it is not a part of the page's future.
         Some(topic) => Box::pin(dead_letters::newest(&context, id, topic)).await,

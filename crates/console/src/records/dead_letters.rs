@@ -26,8 +26,10 @@ const TEXT_BYTES_MAX: usize = 256;
 /// The result of a look at the dead-letter topic of a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeadLetters {
-    /// The queue has no dead-letter topic.
+    /// The queue has no dead-letter topic, and keeps its dead records.
     NoTopic,
+    /// The queue drops the records on which it gives up.
+    Dropped,
     /// The viewer may not read the topic, and does not learn its name.
     NotAllowed,
     /// The topic can't be read at the moment, for this reason.

@@ -183,6 +183,11 @@ impl QueueView<'_> {
             }
             @match &self.dead_letters {
                 DeadLetters::NoTopic => {
+                    @let dead: u64 = self.statuses().map(|status| status.dead).sum();
+                    p.empty { "No dead-letter topic. The queue keeps " (count(dead, "dead record")) " for a redrive." }
+                    @if self.may_redrive && dead > 0 { (self.redrive_form()) }
+                }
+                DeadLetters::Dropped => {
                     p.empty {
                         "No dead-letter topic. Records that are rejected or reach the delivery limit are skipped."
                     }
@@ -280,6 +285,7 @@ pub fn record_state(state: &RecordState, workers: &[Worker<'_>], now: TimestampM
             RecordState::Delayed { until } => { i.key.waiting {} "due in " (format_duration(age(*until, now))) }
             RecordState::Blocked => { i.key.waiting {} "blocked by key" }
             RecordState::DeadLetterPending => { i.key.dead {} "dead letter pending" }
+            RecordState::Dead => { i.key.dead {} "dead" }
         }
     }
 }

@@ -27,7 +27,7 @@ impl RecordCounts {
             ready += status.ready + status.unread().unwrap_or(0);
             locked += status.locked;
             waiting += status.delayed + status.blocked;
-            dead += status.dead_letters_pending + status.dead_letters_written;
+            dead += status.dead + status.dead_letters_pending + status.dead_letters_written;
         }
         Self([ready, locked, waiting, dead])
     }

@@ -30,20 +30,24 @@ pub enum InterventionError {
 }
 
 impl SharePartition {
-    /// Puts finished records back into the window, as if they had never been delivered. Other records stay as they are.
+    /// Makes finished and dead records available, as if they had never been delivered. Other records stay as they are.
     /// Returns the save after which that is durable.
     pub fn redrive(&mut self, records: &[LogRecord]) -> Result<SaveNumber, RedriveError> {
-        if let Some(record) = records.iter().find(|record| self.dead.contains_key(&record.offset)) {
+        let (dead, records): (Vec<&LogRecord>, Vec<_>) =
+            records.iter().partition(|record| self.dead.contains_key(&record.offset));
+        if let Some(record) = dead.first().filter(|_| self.writes_dead_letters()) {
             return Err(RedriveError::DeadLetterPending(record.offset));
         }
         let is_finished = |offset: Offset| offset < self.end && !self.window.entries().contains_key(&offset);
-        let finished: Vec<&LogRecord> = records.iter().filter(|record| is_finished(record.offset)).collect();
+        let finished: Vec<&LogRecord> = records.into_iter().filter(|record| is_finished(record.offset)).collect();
         let unfinished = self.unfinished();
         let added = finished.len();
         if added > self.config.pending_max.saturating_sub(unfinished) {
             return Err(RedriveError::WindowFull { unfinished, added });
         }
-        for record in finished {
+        for record in dead.into_iter().chain(finished) {
+            self.dead.remove(&record.offset);
+            self.window.remove(record.offset);
             self.put(record.offset, Entry { key: record.key, delivery_count: 0, due: None, status: Status::Available });
         }
         // Only the coordinator can tell whether this state is still the current one.

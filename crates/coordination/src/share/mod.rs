@@ -11,7 +11,7 @@
 //!   ordered group, that save or an earlier one has finished their predecessors, so no later leader delivers those
 //!   again.
 //! - A dead letter is written only after the save that gives up on its record is committed, and the record is finished
-//!   only after that (Q6).
+//!   only after that (Q6). Without a dead-letter topic, the record stays in the window.
 //!
 //! Example: in an ordered group, the offsets 10, 11 and 12 have the keys A, B and A.
 //! 1. Member X acquires 10, and member Y acquires 11. They get their records once save 1 is committed.
@@ -21,6 +21,7 @@
 
 mod acknowledge;
 mod admin;
+mod dead;
 mod limits;
 mod locks;
 mod partition;
@@ -33,8 +34,9 @@ mod window;
 
 pub use acknowledge::AcknowledgeError;
 pub use admin::{InterventionError, RedriveError};
+pub use dead::DeadLetter;
 pub use limits::{FetchLimit, WindowUsage};
 pub use locks::LockId;
-pub use partition::{DeadLetter, LogRecord, SessionEnd, SharePartition};
+pub use partition::{LogRecord, SessionEnd, SharePartition};
 pub use save::{Save, SaveNumber};
 pub use stored::{DeadReason, KeyHash, StoredRecord, StoredStatus, StoredWindow, WindowChange};

@@ -24,14 +24,6 @@ pub struct LogRecord {
     pub deliver_at: Option<Result<TimestampMs, ()>>,
 }
 
-/// A record whose dead letter is to be written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DeadLetter {
-    pub offset: Offset,
-    pub delivery_count: u16,
-    pub reason: DeadReason,
-}
-
 /// The way in which a member's session ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SessionEnd {
@@ -53,7 +45,7 @@ pub struct SharePartition {
     pub(super) end: Offset,
     pub(super) window: Window,
     pub(super) locks: Locks,
-    /// The records that wait for their dead letter, with the save that has to be committed before it is written.
+    /// The records on which the group has given up, with the save that has to be committed before their dead letter.
     pub(super) dead: BTreeMap<Offset, SaveNumber>,
     /// See [`StoredWindow::dead_letters`].
     pub(super) dead_letters_written: u64,
@@ -156,16 +148,13 @@ impl SharePartition {
         self.apply_limits();
     }
 
-    /// Gives up on records that are beyond the current limit of deliveries. Finishes those that wait for a dead letter
-    /// if the group has no topic for it any more.
+    /// Gives up on records that are beyond the current limit of deliveries, and applies the configs of dead letters.
     fn apply_limits(&mut self) {
         let limit = self.config.delivery_count_limit;
         for offset in self.offsets_with(|entry| entry.status == Status::Available && entry.delivery_count >= limit) {
             self.give_up(offset, DeadReason::Exhausted);
         }
-        if self.config.dead_letter_topic.is_none() {
-            std::mem::take(&mut self.dead).into_keys().for_each(|offset| self.finish(offset));
-        }
+        self.keep_or_drop_all();
     }
 
     /// Returns the lowest offset that is not finished.
@@ -189,7 +178,7 @@ impl SharePartition {
 
     /// Returns whether nothing would be lost or delayed if this state were dropped, and loaded again later.
     pub fn is_idle(&self) -> bool {
-        self.window.locked() == 0 && self.dead.is_empty() && self.is_saved()
+        self.window.locked() == 0 && (self.dead.is_empty() || !self.writes_dead_letters()) && self.is_saved()
     }
 
     /// Returns the number of records that should be read from the log now.
@@ -215,11 +204,13 @@ impl SharePartition {
         self.end = self.end.max(next);
     }
 
-    /// Drops the available records in `offsets`, which the log does not have any more.
+    /// Drops the available and the dead records in `offsets`, which the log does not have any more.
     pub fn drop_missing(&mut self, offsets: Range<Offset>) {
         let entries = self.window.entries().range(offsets);
-        let available = entries.filter(|(_, entry)| entry.status == Status::Available);
-        for offset in available.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+        let missing =
+            entries.filter(|(offset, entry)| entry.status == Status::Available || self.is_dead_record(**offset));
+        for offset in missing.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+            self.dead.remove(&offset);
             self.counters.deleted += 1;
             self.finish(offset);
         }
@@ -401,26 +392,6 @@ impl SharePartition {
         self.window.end_delays(now.earliest());
     }
 
-    /// Returns the records whose dead letters can be written now, the oldest first.
-    pub fn dead_letters(&self) -> impl Iterator<Item = DeadLetter> {
-        let saved = self.dead.iter().take_while(|(_, save)| **save <= self.unsaved.committed());
-        saved.filter_map(|(offset, _)| match self.entry(*offset) {
-            Entry { status: Status::Dead(reason), delivery_count, .. } => {
-                Some(DeadLetter { offset: *offset, delivery_count, reason })
-            }
-            _ => None,
-        })
-    }
-
-    /// Finishes a record whose dead letter is committed.
-    pub fn on_dead_letter_written(&mut self, offset: Offset) {
-        if self.dead.remove(&offset).is_some() {
-            self.counters.dead_letters += 1;
-            self.dead_letters_written += 1;
-            self.finish(offset);
-        }
-    }
-
     pub(super) fn entry(&self, offset: Offset) -> Entry {
         self.window.entries()[&offset]
     }
@@ -479,19 +450,6 @@ impl SharePartition {
             self.locks.uncover(id);
         }
         self.put(offset, Entry { delivery_count, due, status: Status::Available, ..entry });
-    }
-
-    pub(super) fn give_up(&mut self, offset: Offset, reason: DeadReason) {
-        self.counters.exhausted += u64::from(reason == DeadReason::Exhausted);
-        if self.config.dead_letter_topic.is_none() {
-            return self.finish(offset);
-        }
-        let entry = self.entry(offset);
-        if let Status::Locked(id) = entry.status {
-            self.locks.uncover(id);
-        }
-        self.put(offset, Entry { due: None, status: Status::Dead(reason), ..entry });
-        self.dead.insert(offset, self.unsaved.next());
     }
 
     pub(super) fn finish(&mut self, offset: Offset) {

@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use highwater_types::share::{QueueStatus, RecordState, UnfinishedRecord};
+use highwater_types::share::{QueueStatus, RecordState, ShareConfig, ShareOrdering, UnfinishedRecord};
 use highwater_types::{MemberId, Offset, TimestampMs};
 
 use super::window::Status;
 use super::{KeyHash, SharePartition, StoredRecord, StoredStatus, StoredWindow};
 
-const OLDEST_MAX: usize = 10;
+const OLDEST_MAX: u64 = 10;
 
 /// An unfinished record, in the form that both states have in common.
 struct Described<'a> {
@@ -23,17 +23,29 @@ struct Described<'a> {
 }
 
 /// Counts the records of a window that ends at `end`. They come in ascending order.
-fn describe<'a>(records: impl Iterator<Item = Described<'a>>, end: Offset, now: TimestampMs) -> QueueStatus {
+fn describe<'a>(
+    records: impl Iterator<Item = Described<'a>>,
+    end: Offset,
+    config: &ShareConfig,
+    now: TimestampMs,
+) -> QueueStatus {
     let mut status = QueueStatus { start_offset: end, read_offset: end, ..QueueStatus::default() };
     let mut first_and_waiting: BTreeMap<KeyHash, (Offset, u64)> = BTreeMap::new();
     let mut due_last: Option<(TimestampMs, Reverse<Offset>, u16)> = None;
     for Described { offset, ordered_key, delivery_count, due, holder, is_dead } in records {
         status.start_offset = status.start_offset.min(offset);
+        if is_dead && config.dead_letter_topic.is_none() {
+            if status.dead < OLDEST_MAX {
+                status.oldest.push(UnfinishedRecord { offset, delivery_count, state: RecordState::Dead });
+            }
+            status.dead += 1;
+            continue;
+        }
         let is_behind_key = ordered_key.is_some_and(|key| {
             let queue = first_and_waiting.entry(key).and_modify(|(_, waiting)| *waiting += 1).or_insert((offset, 0));
             queue.1 > 0
         });
-        let is_listed = status.oldest.len() < OLDEST_MAX || (holder.is_some() && status.locked == 0);
+        let is_listed = status.unfinished() < OLDEST_MAX || (holder.is_some() && status.locked == 0);
         let (count, state) = match (holder, due.filter(|due| *due > now)) {
             _ if is_dead => (&mut status.dead_letters_pending, RecordState::DeadLetterPending),
             (Some(member), _) => {
@@ -79,7 +91,7 @@ impl SharePartition {
         let limit = if has_memory { usize::MAX } else { self.config.locks_max };
         let is_window_full = self.unfinished() >= self.config.pending_max.min(limit);
         let Self { counters, dead_letters_written, .. } = *self;
-        QueueStatus { is_window_full, counters, dead_letters_written, ..describe(records, self.end, now) }
+        QueueStatus { is_window_full, counters, dead_letters_written, ..describe(records, self.end, &self.config, now) }
     }
 }
 
@@ -90,7 +102,7 @@ impl StoredWindow {
     /// Those stay that wait for their dead letter, or that a member of the group can still acknowledge.
     pub fn status(
         &self,
-        is_ordered: bool,
+        config: &ShareConfig,
         log_start: Offset,
         is_member: impl Fn(&MemberId) -> bool,
         now: TimestampMs,
@@ -99,11 +111,11 @@ impl StoredWindow {
             _ if **offset >= log_start => true,
             StoredStatus::Available => false,
             StoredStatus::Locked(member, _) => is_member(member),
-            StoredStatus::Dead(_) => true,
+            StoredStatus::Dead(_) => config.dead_letter_topic.is_some(),
         };
         let records = self.records.iter().filter(is_kept).map(|(offset, record)| Described {
             offset: *offset,
-            ordered_key: record.key.filter(|_| is_ordered),
+            ordered_key: record.key.filter(|_| config.ordering == ShareOrdering::Key),
             delivery_count: record.delivery_count,
             due: record.due,
             holder: match &record.status {
@@ -112,8 +124,9 @@ impl StoredWindow {
             },
             is_dead: matches!(record.status, StoredStatus::Dead(_)),
         });
-        let mut status = QueueStatus { dead_letters_written: self.dead_letters, ..describe(records, self.end, now) };
-        status.counters.deleted = self.records.len() as u64 - status.unfinished();
+        let mut status =
+            QueueStatus { dead_letters_written: self.dead_letters, ..describe(records, self.end, config, now) };
+        status.counters.deleted = self.records.len() as u64 - status.in_window();
         status
     }
 }

@@ -24,7 +24,7 @@ pub enum StoredStatus {
     Available,
     /// The holder, and the duration of the lock.
     Locked(MemberId, Duration),
-    /// The record waits for its dead letter.
+    /// The record waits for its dead letter, or for a redrive if the group has no dead-letter topic.
     Dead(DeadReason),
 }
 

@@ -16,8 +16,8 @@ use crate::commands;
 use crate::finding::{Finding, Subject};
 use crate::kinds::{
     DEAD_LETTERS_NOT_BACKED_UP, DEAD_LETTERS_REJECTED, FindingKind, QUEUE_DELAY_TOO_LONG, QUEUE_DELAYS_IGNORED,
-    QUEUE_FALLS_BEHIND, QUEUE_LOCKS_EXPIRE, QUEUE_RECORD_HELD, QUEUE_RECORDS_DELETED, QUEUE_RECORDS_SKIPPED,
-    QUEUE_WINDOW_FULL,
+    QUEUE_FALLS_BEHIND, QUEUE_HAS_DEAD_RECORDS, QUEUE_HOLDS_RETENTION, QUEUE_LOCKS_EXPIRE, QUEUE_RECORD_HELD,
+    QUEUE_RECORDS_DELETED, QUEUE_RECORDS_SKIPPED, QUEUE_WINDOW_FULL,
 };
 use crate::lag::{Trend, age};
 use crate::report::{ClusterReport, QueueBehind, QueuePartition, QueueReport};
@@ -43,7 +43,9 @@ pub(super) fn find(report: &ClusterReport) -> Vec<Finding> {
             rejected_dead_letters(report, queue),
             progress,
             deleted_records(report, queue),
+            held_retention(report, queue),
             expiring_locks(report, queue),
+            dead_records(queue),
             skipped_records(report, queue),
             ignored_delays(queue),
             held_record(report, queue),
@@ -85,8 +87,7 @@ fn without_workers(report: &ClusterReport, queue: &QueueReport) -> Option<Findin
     Some(Finding {
         what: format!("Queue `{}` has no workers, and {} for one.", queue.group, records_wait(queue.backlog())),
         since: Some(before(report, behind.time)),
-        why: "Nothing is processed until a worker joins. Retention also deletes records that are not finished."
-            .to_owned(),
+        why: "Nothing is processed until a worker joins.".to_owned(),
         advice: "Start its workers. If nobody needs the queue any more, delete it.".to_owned(),
         commands: vec![commands::describe_queue(&queue.group), commands::delete_queue(&queue.group)],
         ..about_queue(queue, QUEUE_FALLS_BEHIND)
@@ -150,7 +151,7 @@ fn full_window(report: &ClusterReport, queue: &QueueReport) -> Option<Finding> {
         since: partition.full_for.map(|time| before(report, time)),
         why: format!(
             "The window has {}, and {} behind it. {cause}{}",
-            count(status.unfinished(), "unfinished record"),
+            count(status.in_window(), "unfinished record"),
             records_wait(status.unread().unwrap_or(0)),
             and_others(full().count())
         ),
@@ -162,15 +163,22 @@ fn full_window(report: &ClusterReport, queue: &QueueReport) -> Option<Finding> {
 
 /// Returns what fills a window, the advice, and the offset of a record that shows the cause.
 fn window_cause(report: &ClusterReport, status: &QueueStatus) -> (String, &'static str, Option<Offset>) {
-    let most = status.blocked.max(status.delayed).max(status.dead_letters_pending);
+    let most = status.blocked.max(status.delayed).max(status.dead_letters_pending).max(status.dead);
     let due_in = |record: &UnfinishedRecord| match record.state {
         RecordState::Delayed { until } => Some(format_duration(age(report.now, until))),
-        RecordState::Ready | RecordState::Locked { .. } | RecordState::Blocked | RecordState::DeadLetterPending => None,
+        RecordState::Ready
+        | RecordState::Locked { .. }
+        | RecordState::Blocked
+        | RecordState::DeadLetterPending
+        | RecordState::Dead => None,
     };
     if most <= status.ready + status.locked {
         let advice =
             "Raise `share.partition.max.pending.records`, or `limits.share_state_bytes_max` if the window is below it.";
         (String::new(), advice, None)
+    } else if most == status.dead {
+        let cause = format!("Dead records occupy {} slots.", format_thousands(most));
+        (cause, "Repair the workers and redrive the records, or give the queue a dead-letter topic.", None)
     } else if most == status.dead_letters_pending {
         let cause = format!("Dead letters that are not written yet occupy {} slots.", format_thousands(most));
         (cause, "Repair the dead-letter topic.", None)
@@ -281,11 +289,12 @@ fn excessive_delay(report: &ClusterReport, queue: &QueueReport) -> Option<Findin
                 format!("Its header `{DELIVER_AT_HEADER}` is {}, more than ten years from now.", delay.due.get());
             (cause, "Let the producers write milliseconds, and not microseconds. Release or reject the record.")
         } else {
-            let retention = config.retention_ms.filter(|_| config.cleanup_policy.deletes()).map(Duration::from_millis);
+            let retention_ms = config.retention_ms?.saturating_add(config.queue_wait_ms_max?);
+            let retention = config.cleanup_policy.deletes().then(|| Duration::from_millis(retention_ms));
             let retention = format_duration(retention.filter(|retention| time > *retention)?);
             let due_in = format_duration(age(report.now, delay.due));
             let cause = format!("It is due in {due_in}, and retention deletes records at an age of {retention}.");
-            (cause, "Raise `retention.ms` of the topic, or release or reject the record.")
+            (cause, "Raise `retention.queue.wait.max.ms` of the topic, or release or reject the record.")
         };
         Some(Finding {
             subjects: subjects(queue, topic, partition),
@@ -318,9 +327,44 @@ fn dead_letters_without_backup(report: &ClusterReport, queue: &QueueReport) -> O
     })
 }
 
+fn dead_records(queue: &QueueReport) -> Option<Finding> {
+    let dead = queue.sum(|status| status.dead);
+    (dead > 0).then(|| Finding {
+        what: format!("Queue `{}` has given up on {}.", queue.group, count(dead, "record")),
+        why: "The queue has no dead-letter topic, so it keeps records that are rejected or out of attempts. Retention \
+              by time stops at the oldest of them."
+            .to_owned(),
+        advice: "Repair the cause and redrive them, or move them to a dead-letter topic.".to_owned(),
+        commands: vec![commands::redrive(&queue.group), commands::add_dead_letter_topic(&queue.group)],
+        ..about_queue(queue, QUEUE_HAS_DEAD_RECORDS)
+    })
+}
+
+fn held_retention(report: &ClusterReport, queue: &QueueReport) -> Option<Finding> {
+    let held = || queue.partitions.iter().filter(|partition| partition.status.held_past_retention > 0);
+    let partition = held().max_by_key(|partition| partition.status.held_past_retention)?;
+    let topic = report.image.topic(partition.partition.topic)?;
+    Some(Finding {
+        subjects: subjects(queue, topic, partition),
+        what: format!("Queue `{}` keeps retention from deleting expired records of `{}`.", queue.group, topic.name),
+        why: format!(
+            "It has not finished offset {} in partition {}, which keeps {} beyond `retention.ms`.{}",
+            partition.status.start_offset,
+            partition.partition.partition,
+            count(partition.status.held_past_retention, "record"),
+            and_others(held().count())
+        ),
+        advice: "Let workers finish the oldest records, and redrive dead ones. If nobody needs the queue any more, \
+                 delete it. The topic config `retention.queue.wait.max.ms` limits the wait, at the price of those \
+                 records."
+            .to_owned(),
+        ..about_queue(queue, QUEUE_HOLDS_RETENTION)
+    })
+}
+
 fn skipped_records(report: &ClusterReport, queue: &QueueReport) -> Option<Finding> {
     let config = report.image.share_config(&queue.group);
-    (queue.recent.exhausted > 0 && config.dead_letter_topic.is_none()).then(|| Finding {
+    (queue.recent.exhausted > 0 && config.drops_dead_records).then(|| Finding {
         what: format!("Queue `{}` skips records that no worker has accepted.", queue.group),
         why: format!(
             "In the last {}, {} reached the limit of {}, and the queue has no dead-letter topic.",
@@ -377,11 +421,10 @@ fn deleted_records(report: &ClusterReport, queue: &QueueReport) -> Option<Findin
             utc::format_with_age(most.noticed_at, report.now),
             limits_text(topic)
         ),
-        advice:
-            "Write the records again, if their producers still have them. Keep records for longer than the longest \
-                 backlog or delay. If they were redriven, reset the offsets of the group QUEUE.redrive, and redrive \
-                 with --republish."
-                .to_owned(),
+        advice: "Write the records again, if their producers still have them. Raise `retention.bytes` and \
+                 `retention.queue.wait.max.ms`. If they were redriven, reset the offsets of the group \
+                 QUEUE.redrive, and redrive with --republish."
+            .to_owned(),
         commands: vec![commands::describe_topic(&topic.name), commands::describe_queue(&queue.group)],
         ..QUEUE_RECORDS_DELETED.finding()
     })

@@ -147,12 +147,32 @@ fn expired_locks_are_reported_if_they_are_a_large_part_of_the_recent_deliveries(
 fn records_that_are_out_of_attempts_are_reported_unless_they_become_dead_letters() {
     let mut fixture = fixture();
     fixture.report.queues[0].recent.exhausted = 2;
+    assert_eq!(fixture.texts(), [""; 0], "a queue without configs skips nothing");
+    fixture.configure_group("billing", &[("errors.deadletterqueue.topic.name", "")]);
     fixture.assert_says(
         "In the last 5 min, 2 records reached the limit of 5 attempts, and the queue has no dead-letter topic.",
     );
     fixture.assert_says("highwater queue alter billing --dead-letters dlq.billing");
     fixture.configure_group("billing", &[("errors.deadletterqueue.topic.name", "dlq.billing")]);
     assert_eq!(fixture.texts(), [""; 0]);
+}
+
+#[test]
+fn dead_records_are_reported_with_the_command_that_redrives_them() {
+    let mut fixture = fixture();
+    partition(&mut fixture).status.dead = 3;
+    fixture.assert_says("queue_has_dead_records: Queue `billing` has given up on 3 records.");
+    fixture.assert_says("highwater queue redrive billing");
+}
+
+#[test]
+fn a_queue_that_holds_back_retention_is_named() {
+    let mut fixture = fixture();
+    partition(&mut fixture).status.held_past_retention = 70;
+    fixture.assert_says(
+        "queue_holds_retention: Queue `billing` keeps retention from deleting expired records of `orders`. It has not \
+         finished offset 900 in partition 0, which keeps 70 records beyond `retention.ms`.",
+    );
 }
 
 #[test]
@@ -224,15 +244,17 @@ fn a_long_lock_is_reported_if_keys_wait_or_its_worker_has_left() {
 
 #[test]
 fn a_delay_beyond_the_retention_or_in_microseconds_is_reported() {
-    let delayed = |due, retention_ms: &str| {
+    let delayed = |due, wait_ms: &str| {
         let mut fixture = fixture();
-        fixture.topic("orders").configs.insert("retention.ms".to_owned(), retention_ms.to_owned());
+        fixture.topic("orders").configs.insert("retention.ms".to_owned(), "300000".to_owned());
+        fixture.topic("orders").configs.insert("retention.queue.wait.max.ms".to_owned(), wait_ms.to_owned());
         partition(&mut fixture).longest_delay =
             Some(LongestDelay { offset: Offset::new(900), due, noticed_at: ago(600) });
         fixture
     };
     assert_eq!(delayed(ago(-600), "1800000").texts(), [""; 0]);
-    delayed(ago(-600), "900000").assert_says("It is due in 10 min, and retention deletes records at an age of 15 min.");
+    assert_eq!(delayed(ago(-600), "-1").texts(), [""; 0]);
+    delayed(ago(-600), "600000").assert_says("It is due in 10 min, and retention deletes records at an age of 15 min.");
     delayed(TimestampMs::new(ago(0).get() * 1000), "-1").assert_says("not microseconds");
 }
 

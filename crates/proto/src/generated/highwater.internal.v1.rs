@@ -3051,6 +3051,32 @@ pub struct DescribedSharePartition {
     pub token: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub status: ::prost::bytes::Bytes,
+    /// The records below this offset have expired. Those that the log still has are kept for queues.
+    #[prost(int64, tag = "5")]
+    pub expired_end_offset: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindQueueStartsRequest {
+    /// Partitions of __consumer_offsets.
+    #[prost(uint32, repeated, tag = "1")]
+    pub coordinator_partitions: ::prost::alloc::vec::Vec<u32>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub topic_ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FindQueueStartsResponse {
+    /// Only partitions that a queue reads. A partition can be listed once for each coordinator.
+    #[prost(message, repeated, tag = "1")]
+    pub starts: ::prost::alloc::vec::Vec<QueueStart>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueStart {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(int64, tag = "3")]
+    pub offset: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendDeadLettersRequest {
@@ -3278,6 +3304,37 @@ pub mod share_partitions_client {
                 );
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Returns the lowest offsets that the queues of some coordinators have not finished. Fails unless the broker has
+        /// loaded all of those coordinators.
+        pub async fn find_queue_starts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FindQueueStartsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindQueueStartsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.internal.v1.SharePartitions/FindQueueStarts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "highwater.internal.v1.SharePartitions",
+                        "FindQueueStarts",
+                    ),
+                );
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Appends a batch to a dead-letter topic, and responds once it is committed. The partition's leader responds.
         pub async fn append_dead_letters(
             &mut self,
@@ -3356,6 +3413,15 @@ pub mod share_partitions_server {
             request: tonic::Request<super::DescribeSharePartitionsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DescribeSharePartitionsResponse>,
+            tonic::Status,
+        >;
+        /// Returns the lowest offsets that the queues of some coordinators have not finished. Fails unless the broker has
+        /// loaded all of those coordinators.
+        async fn find_queue_starts(
+            &self,
+            request: tonic::Request<super::FindQueueStartsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindQueueStartsResponse>,
             tonic::Status,
         >;
         /// Appends a batch to a dead-letter topic, and responds once it is committed. The partition's leader responds.
@@ -3622,6 +3688,52 @@ pub mod share_partitions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeSharePartitionsSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.internal.v1.SharePartitions/FindQueueStarts" => {
+                    #[allow(non_camel_case_types)]
+                    struct FindQueueStartsSvc<T: SharePartitions>(pub Arc<T>);
+                    impl<
+                        T: SharePartitions,
+                    > tonic::server::UnaryService<super::FindQueueStartsRequest>
+                    for FindQueueStartsSvc<T> {
+                        type Response = super::FindQueueStartsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FindQueueStartsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SharePartitions>::find_queue_starts(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FindQueueStartsSvc(inner);
                         let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

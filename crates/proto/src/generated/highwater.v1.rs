@@ -7947,14 +7947,14 @@ pub struct DescribeQueueResponse {
     pub partitions: ::prost::alloc::vec::Vec<QueuePartition>,
 }
 /// The window has the unfinished records below `read_offset`. Each of them counts in exactly one of the fields from
-/// `ready` to `dead_letters_pending`.
+/// `ready` to `dead_letters_pending`, or in `dead`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueuePartition {
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// The lowest offset that is not finished.
+    /// The lowest offset that is not finished. It can be that of a dead record.
     #[prost(int64, tag = "3")]
     pub start_offset: i64,
     /// No record from this offset on was delivered or examined yet.
@@ -7981,7 +7981,8 @@ pub struct QueuePartition {
     /// The leader reads no further, because the window has reached its limit of records or of memory.
     #[prost(bool, tag = "11")]
     pub window_full: bool,
-    /// The ten oldest unfinished records. The oldest locked record and the one that is due last are always listed too.
+    /// The ten oldest dead records, and the ten oldest other unfinished ones, in the order of their offsets. The oldest
+    /// locked record and the one that is due last are always listed too.
     #[prost(message, repeated, tag = "12")]
     pub oldest: ::prost::alloc::vec::Vec<UnfinishedRecord>,
     /// The first record of the key that most records wait for.
@@ -8001,6 +8002,13 @@ pub struct QueuePartition {
     /// The dead letters since the queue's offset was last reset. Unlike the counters, this number outlasts a leader.
     #[prost(uint64, tag = "18")]
     pub dead_letters_written: u64,
+    /// Records that were rejected or have used up their deliveries in a queue without a dead-letter topic. They wait for a
+    /// redrive, and are no lag.
+    #[prost(uint64, tag = "19")]
+    pub dead: u64,
+    /// The offsets from `start_offset` on that are older than the topic's retention.ms, and stay for this queue.
+    #[prost(uint64, tag = "20")]
+    pub held_past_retention: u64,
 }
 /// A topic whose records below `end_offset` are in a restored partition, at the same offsets.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8091,19 +8099,28 @@ pub struct RedriveRequest {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "3")]
     pub partition: u32,
-    /// At most 1,000 offsets. Those that are not finished stay as they are. If the others do not fit into the window, the
-    /// call fails with THROTTLED and changes nothing.
+    /// At most 1,000 offsets. Those that are neither finished nor dead stay as they are. If the finished ones do not fit
+    /// into the window, the call fails with THROTTLED and changes nothing.
     #[prost(int64, repeated, tag = "4")]
     pub offsets: ::prost::alloc::vec::Vec<i64>,
     /// Delivers only the offsets that are listed before the first missing one.
     #[prost(bool, tag = "5")]
     pub stop_at_missing: bool,
+    /// Instead of `offsets`: delivers the oldest dead records from `dead_from_offset` on, and at most this many. The limit
+    /// is 1,000.
+    #[prost(uint32, tag = "6")]
+    pub dead_records_max: u32,
+    #[prost(int64, tag = "7")]
+    pub dead_from_offset: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedriveResponse {
     /// The offsets at which the log has no record any more. They are not delivered.
     #[prost(int64, repeated, tag = "1")]
     pub missing_offsets: ::prost::alloc::vec::Vec<i64>,
+    /// The dead records that `dead_records_max` has selected, in ascending order. They include the missing ones.
+    #[prost(int64, repeated, tag = "2")]
+    pub dead_offsets: ::prost::alloc::vec::Vec<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InterveneRequest {
@@ -8214,6 +8231,7 @@ pub enum RecordState {
     Delayed = 3,
     Blocked = 4,
     DeadLetterPending = 5,
+    Dead = 6,
 }
 impl RecordState {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -8228,6 +8246,7 @@ impl RecordState {
             Self::Delayed => "RECORD_STATE_DELAYED",
             Self::Blocked => "RECORD_STATE_BLOCKED",
             Self::DeadLetterPending => "RECORD_STATE_DEAD_LETTER_PENDING",
+            Self::Dead => "RECORD_STATE_DEAD",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8239,6 +8258,7 @@ impl RecordState {
             "RECORD_STATE_DELAYED" => Some(Self::Delayed),
             "RECORD_STATE_BLOCKED" => Some(Self::Blocked),
             "RECORD_STATE_DEAD_LETTER_PENDING" => Some(Self::DeadLetterPending),
+            "RECORD_STATE_DEAD" => Some(Self::Dead),
             _ => None,
         }
     }
@@ -8477,8 +8497,8 @@ pub mod queues_client {
                 .insert(GrpcMethod::new("highwater.v1.Queues", "DeleteQueueOffsets"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Delivers finished records again, to this group only. The partition's leader responds, once that is durable. Needs
-        /// Read on the group and on the topic.
+        /// Delivers finished or dead records again, to this group only. The partition's leader responds, once that is durable.
+        /// Needs Read on the group and on the topic.
         pub async fn redrive(
             &mut self,
             request: impl tonic::IntoRequest<super::RedriveRequest>,
@@ -8654,8 +8674,8 @@ pub mod queues_server {
             tonic::Response<super::DeleteQueueOffsetsResponse>,
             tonic::Status,
         >;
-        /// Delivers finished records again, to this group only. The partition's leader responds, once that is durable. Needs
-        /// Read on the group and on the topic.
+        /// Delivers finished or dead records again, to this group only. The partition's leader responds, once that is durable.
+        /// Needs Read on the group and on the topic.
         async fn redrive(
             &self,
             request: tonic::Request<super::RedriveRequest>,

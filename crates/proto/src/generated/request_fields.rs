@@ -25,6 +25,9 @@ impl RequestMessage for internal::ExecuteRequest {
 impl RequestMessage for internal::ExportGroupsRequest {
     const FIELDS: Fields = &[];
 }
+impl RequestMessage for internal::FindQueueStartsRequest {
+    const FIELDS: Fields = &[];
+}
 impl RequestMessage for internal::ImportGroupRequest {
     const FIELDS: Fields = &[];
 }

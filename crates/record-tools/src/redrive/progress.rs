@@ -32,8 +32,28 @@ pub async fn dead_letters_to_redrive(
     queue: &str,
     dead_letter_topic: &str,
 ) -> Result<BTreeMap<PartitionId, OffsetRange>, AdminError> {
+    Ok(find_remaining(admin, queue, dead_letter_topic).await?.ranges)
+}
+
+/// The dead letters that no redrive has passed.
+pub(super) struct Remaining {
+    /// Those that the dead-letter topic has.
+    pub ranges: BTreeMap<PartitionId, OffsetRange>,
+    /// Those that it has deleted. No range is empty.
+    pub gaps: BTreeMap<PartitionId, OffsetRange>,
+}
+
+pub(super) async fn find_remaining(
+    admin: &Admin,
+    queue: &str,
+    dead_letter_topic: &str,
+) -> Result<Remaining, AdminError> {
     let committed = admin.group_offsets(&redrive_group(queue)).await?;
     let mut ranges = offset_ranges(admin, dead_letter_topic, &[], IsolationLevel::ReadUncommitted).await?;
+    let before = |(partition, range): (&PartitionId, &OffsetRange)| {
+        (*partition, OffsetRange { start: Offset::ZERO, end: range.start })
+    };
+    let mut gaps: BTreeMap<_, _> = ranges.iter().map(before).collect();
     for committed in committed.iter().filter(|committed| committed.topic.as_str() == dead_letter_topic) {
         let Some(range) = ranges.get_mut(&committed.partition) else { continue };
         let Position { offset, leader_epoch } = committed.position;
@@ -42,9 +62,11 @@ pub async fn dead_letters_to_redrive(
         let next = epoch_end.map_or(offset, |end| end.offset.min(offset));
         if next <= range.end {
             range.start = range.start.max(next);
+            gaps.entry(committed.partition).and_modify(|gap| gap.start = next);
         }
     }
-    Ok(ranges)
+    gaps.retain(|_, gap| gap.start < gap.end);
+    Ok(Remaining { ranges, gaps })
 }
 
 /// The exclusive right to store the progress of a queue's redrives.
@@ -57,15 +79,15 @@ pub(super) struct Progress {
 impl Progress {
     /// Waits until no other redrive of the queue runs, for at most the timeout in `options`. The lock lasts
     /// until the returned member is closed.
-    pub async fn lock(client: &Client, options: &Redrive) -> Result<(Self, GroupConsumer), RedriveError> {
-        let Redrive { group: queue, dead_letter_topic: topic, timeout, .. } = options;
+    pub async fn lock(client: &Client, options: &Redrive, topic: &str) -> Result<(Self, GroupConsumer), RedriveError> {
+        let Redrive { group: queue, timeout, .. } = options;
         let described = client.admin().describe_topic(topic).await?;
         let config = GroupConfig::new(redrive_group(queue)).auto_commit(false).max_poll_interval(DURATION_MAX);
         // A member retries in silence, so a coordinator that is away would look like another redrive.
         client.admin().group_offsets(&config.group_id).await?;
         let began = Instant::now();
         let mut member = client.group_consumer(config.instance_id(Some(INSTANCE_ID.to_owned())))?;
-        member.subscribe(topic.as_str());
+        member.subscribe(topic);
         while member.assignment().len() < described.partitions.len() {
             if began.elapsed() > *timeout {
                 member.close().await?;
@@ -78,7 +100,7 @@ impl Progress {
             }
         }
         member.assignment().into_iter().try_for_each(|(_, partition)| member.pause(topic, partition))?;
-        Ok((Self { committer: member.committer(), topic: topic.clone(), topic_id: described.id }, member))
+        Ok((Self { committer: member.committer(), topic: topic.to_owned(), topic_id: described.id }, member))
     }
 
     /// Commits the offset at which the next redrive begins. Fails if the lock has been lost.

@@ -9,12 +9,13 @@ use highwater_storage::{DeletedSegment, LogError};
 use highwater_types::{Offset, TimestampMs, TopicConfig};
 
 use super::{DeferredWakeups, Partition};
+use crate::partitions::Expired;
 
-/// The records below `end` had expired at the time `now`, if `config` was in force.
+/// The records that had expired at the time `now`, if `config` was in force.
 pub(crate) struct RetentionPlan {
     config: Arc<TopicConfig>,
     now: TimestampMs,
-    end: Offset,
+    pub expired: Expired,
 }
 
 impl Partition {
@@ -32,17 +33,24 @@ impl Partition {
                 None => Ok(Vec::new()),
             });
             let end = self.segments_or_report(expired, wakeups).last()?.end_offset;
-            Some(RetentionPlan { config: Arc::clone(&state.config), now, end })
+            let config = Arc::clone(&state.config);
+            // Queues read uploaded records from the bucket.
+            let wait_ms = if config.tier.uploads() { Some(0) } else { config.queue_wait_ms_max };
+            let earlier = wait_ms.map_or(0, |wait_ms| now.get().saturating_sub_unsigned(wait_ms).max(0));
+            let unconditional = self.segments_or_report(log.expired_segments(TimestampMs::new(earlier), end), wakeups);
+            let unconditional_end = unconditional.last().map_or(Offset::ZERO, |segment| segment.end_offset);
+            let expired = Expired { end, unconditional_end, retention_ms: config.retention_ms };
+            Some(RetentionPlan { config, now, expired })
         })
     }
 
-    /// Deletes the planned segments, unless the configs have changed. The metadata must have been
+    /// Deletes the planned segments below `end`, unless the configs have changed. The metadata must have been
     /// [confirmed](crate::Partitions::confirm_deletion) since the plan.
-    pub(crate) fn delete_expired(&self, plan: &RetentionPlan) {
+    pub(crate) fn delete_expired(&self, plan: &RetentionPlan, end: Offset) {
         self.with_state(|state, wakeups| {
             let Some(below) = state.deletable_below(self).filter(|_| state.config == plan.config) else { return };
             let Some(log) = state.log.open_mut() else { return };
-            let deleted = self.segments_or_report(log.apply_retention(plan.now, below.min(plan.end)), wakeups);
+            let deleted = self.segments_or_report(log.apply_retention(plan.now, below.min(end)), wakeups);
             if !deleted.is_empty() {
                 let bytes: u64 = deleted.iter().map(|segment| segment.bytes).sum();
                 tracing::info!(
@@ -58,7 +66,7 @@ impl Partition {
     #[cfg(test)]
     pub(crate) fn apply_retention(&self, now: TimestampMs) {
         if let Some(plan) = self.plan_retention(now) {
-            self.delete_expired(&plan);
+            self.delete_expired(&plan, plan.expired.end);
         }
     }
 

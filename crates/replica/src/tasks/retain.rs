@@ -35,11 +35,13 @@ async fn delete_expired(partitions: &Partitions, now: TimestampMs) {
     if plans.is_empty() || !partitions.confirm_deletion().await {
         return;
     }
+    let waiting = plans.iter().filter(|(_, plan)| plan.expired.waits_for_queues());
+    let queue_starts = partitions.find_queue_starts(waiting.map(|(tp, _)| tp.topic).collect()).await;
     let mut turn = Turn::default();
     for (tp, plan) in plans {
         turn.count_partition().await;
         if let Ok(partition) = partitions.find(tp) {
-            partition.delete_expired(&plan);
+            partition.delete_expired(&plan, partitions.deletable_end(tp, plan.expired, queue_starts.as_ref()));
         }
     }
 }

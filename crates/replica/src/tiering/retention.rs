@@ -1,13 +1,13 @@
-//! Moves a tier's start as `retention.ms` and `retention.bytes` say.
+//! Moves a tier's start as `retention.ms` and `retention.bytes` say, and as far as queues allow.
 
 use std::sync::Arc;
 
 use highwater_metadata::NewestObject;
-use highwater_tier::Tier;
-use highwater_types::{TimestampMs, TopicConfig};
+use highwater_types::{Offset, TimestampMs, TopicConfig};
 
 use super::task::{StepError, TierTask, new_backoff};
 use crate::partition::{Activity, TierView};
+use crate::partitions::Expired;
 
 /// The result of a check in which nothing had expired. It saves calls to the bucket until something changes.
 struct Checked {
@@ -51,11 +51,20 @@ impl TierTask {
             Some(bytes) => reader.start_by_size(&tier, bytes.saturating_sub(beyond)).await,
             None => Ok(tier.start),
         };
+        let mut unconditional_end = by_size.as_ref().map_or(tier.start, |start| *start);
         // A lost object that one limit would keep must not stop the other limit from passing it.
-        tier = match (by_time, by_size) {
-            (Ok(start), Err(_)) | (Err(_), Ok(start)) if start > tier.start => Tier { start, ..tier },
-            (by_time, by_size) => Tier { start: by_time?.max(by_size?), ..tier },
+        let end = match (by_time, by_size) {
+            (Ok(start), Err(_)) | (Err(_), Ok(start)) if start > tier.start => start,
+            (by_time, by_size) => by_time?.max(by_size?),
         };
+        if let Some((cutoff, wait_ms)) = cutoff.zip(config.queue_wait_ms_max).filter(|_| unconditional_end < end) {
+            let cutoff = TimestampMs::new(cutoff.get().saturating_sub_unsigned(wait_ms));
+            unconditional_end =
+                unconditional_end.max(reader.start_by_time(&tier, cutoff, now).await.unwrap_or(tier.start));
+        }
+        let expired = Expired { end, unconditional_end, retention_ms: config.retention_ms };
+        let Some(start) = self.deletable_end(expired).await else { return Ok(()) };
+        tier.start = start;
         let bytes = reader.size(&tier).await?;
         if (tier.start, bytes) == (view.state.start, view.state.bytes) {
             *checked =
@@ -65,6 +74,19 @@ impl TierTask {
             self.partition.commit_tier(self.term.commit(tier.start, Some(bytes), NewestObject::Unchanged)).await?;
         }
         Ok(())
+    }
+
+    /// Returns the offset below which no queue needs the `expired` records. `None`: nothing may be deleted now.
+    async fn deletable_end(&self, expired: Expired) -> Option<Offset> {
+        let (partitions, tp) = (&self.replicas.partitions, self.term.partition);
+        if !expired.waits_for_queues() {
+            return Some(expired.end);
+        }
+        if !partitions.confirm_deletion().await {
+            return None;
+        }
+        let starts = partitions.find_queue_starts([tp.topic].into()).await;
+        Some(partitions.deletable_end(tp, expired, starts.as_ref()))
     }
 
     /// Returns whether the topic still has `config`.

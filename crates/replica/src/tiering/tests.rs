@@ -431,6 +431,24 @@ async fn a_paused_tier_expires_by_the_size_of_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn expired_objects_stay_for_a_queue_until_it_has_finished_them_or_the_wait_ends() {
+    let mut tiered = Tiered::start().await;
+    let coordinators = crate::partitions::Coordinators::connect(&mut tiered.replicas);
+    for value in ["a", "b"] {
+        tiered.archive(batch_at(&[value], 5)).await;
+    }
+    tiered.configure(&[("retention.ms", "1000")]).await;
+    tiered.settle().await;
+    assert_eq!(tiered.status().start.get(), 0, "the coordinators do not respond");
+    coordinators.set_start(tiered.partition().tp(), 1);
+    tiered.settle().await;
+    assert_eq!((tiered.status().start.get(), tiered.fetch(1, -1).await.unwrap()), (1, 2));
+    tiered.configure(&[("retention.queue.wait.max.ms", "1000")]).await;
+    tiered.settle().await;
+    assert_eq!(tiered.status().start.get(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn retention_waits_while_restored_metadata_may_have_old_configs() {
     let mut tiered = Tiered::start().await;
     tiered.archive(batch_at(&["a"], 5)).await;

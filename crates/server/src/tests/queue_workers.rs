@@ -18,7 +18,7 @@ use crate::tests::link::fake::Fake;
 /// Connects, and creates the ordered queue `g`, which begins at the start of the topic `t`.
 async fn connect(node: &Node) -> Client {
     let client = Client::connect(format!("127.0.0.1:{}", node.handle.port())).await.unwrap();
-    let configs = GroupAlteration::new().set("share.ordering", "key").set("share.auto.offset.reset", "earliest");
+    let configs = GroupAlteration::new().set("share.ordering", "key").set("share.redelivery.backoff.ms", "0");
     client.admin().alter_group_configs("g", configs).await.unwrap();
     client
 }
@@ -67,7 +67,7 @@ async fn a_queue_is_worked_on_described_redriven_and_reset() {
     soon(delivery.reject()).await.unwrap();
     let _unfinished = expect(&first, 1, 1).await;
     let status = admin.describe_queue("g").await.unwrap().remove(0).status;
-    assert_eq!((status.start_offset.get(), status.locked, status.delayed), (1, 1, 1));
+    assert_eq!((status.start_offset.get(), status.dead, status.locked, status.delayed), (0, 1, 1, 1));
     assert_eq!(admin.describe_group("g").await.unwrap().group.protocol, GroupProtocol::Share);
     assert_eq!(admin.delete_queue_offsets("g", &["t"]).await.unwrap_err().code, ErrorCode::NonEmptyGroup);
     soon(first.close()).await;

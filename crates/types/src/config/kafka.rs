@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ACCEPTS_DEAD_LETTERS_KEY, ConfigError, ConfigKeyInfo, TOPIC_CONFIG_KEYS, TopicConfig};
+use super::{ACCEPTS_DEAD_LETTERS_KEY, ConfigError, ConfigKeyInfo, QUEUE_WAIT_KEY, TOPIC_CONFIG_KEYS, TopicConfig};
 
 /// The type of a config's value, as Kafka's protocol states it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,6 +141,7 @@ pub const KAFKA_TOPIC_CONFIGS: &[KafkaConfigInfo] = &[
     honoured("remote.storage.enable", ConfigType::Boolean),
     honoured("retention.bytes", ConfigType::Long),
     honoured("retention.ms", ConfigType::Long),
+    honoured(QUEUE_WAIT_KEY, ConfigType::Long),
     honoured("segment.bytes", ConfigType::Int),
     noted(
         "segment.index.bytes",
@@ -295,7 +296,8 @@ pub fn describe_topic_configs(overrides: &BTreeMap<String, String>) -> Vec<Descr
         },
         ConfigSupport::Honoured { key, values } => {
             let native = TOPIC_CONFIG_KEYS.iter().find(|native| native.key == key);
-            let (default, documentation) = native.map_or(("", ""), |native| (native.default, native.help));
+            let (default, documentation) =
+                native.map_or(("", ""), |native| (native.default_with(overrides), native.help));
             let set = overrides.get(key);
             DescribedConfig {
                 key: info.key,
@@ -323,7 +325,7 @@ pub fn listed_topic_configs(overrides: &BTreeMap<String, String>) -> impl Iterat
         }
         ConfigSupport::Noted { .. } | ConfigSupport::Honoured { .. } => None,
     });
-    TOPIC_CONFIG_KEYS.iter().copied().chain(noted)
+    TOPIC_CONFIG_KEYS.iter().map(|info| ConfigKeyInfo { default: info.default_with(overrides), ..*info }).chain(noted)
 }
 
 /// Returns whether a topic stores a list under `key`.

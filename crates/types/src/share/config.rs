@@ -7,8 +7,8 @@ use crate::{IsolationLevel, TopicName};
 /// The configs of one share group, with the defaults for those that are not set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareConfig {
-    /// `share.auto.offset.reset`
-    pub start: ShareStart,
+    /// `share.auto.offset.reset`. `None`: the protocol of the first worker decides.
+    pub start: Option<ShareStart>,
     /// `share.isolation.level`
     pub isolation: IsolationLevel,
     /// `share.renew.acknowledge.enable`
@@ -27,6 +27,8 @@ pub struct ShareConfig {
     pub heartbeat_interval: Option<Duration>,
     /// `errors.deadletterqueue.topic.name`
     pub dead_letter_topic: Option<TopicName>,
+    /// That config is set to the empty value. Otherwise a group without a dead-letter topic keeps its dead records.
+    pub drops_dead_records: bool,
     /// `errors.deadletterqueue.copy.record.enable`
     pub copies_dead_letters: bool,
     /// `share.ordering`
@@ -85,7 +87,7 @@ impl ShareConfig {
 impl Default for ShareConfig {
     fn default() -> Self {
         Self {
-            start: ShareStart::Latest,
+            start: None,
             isolation: IsolationLevel::ReadCommitted,
             allows_renewal: true,
             lock_duration: Duration::from_secs(30),
@@ -95,9 +97,10 @@ impl Default for ShareConfig {
             session_timeout: None,
             heartbeat_interval: None,
             dead_letter_topic: None,
+            drops_dead_records: false,
             copies_dead_letters: false,
             ordering: ShareOrdering::None,
-            backoff: Duration::ZERO,
+            backoff: Duration::from_secs(1),
             backoff_max: Duration::from_secs(60),
         }
     }

@@ -73,9 +73,11 @@ group_config_keys! {
     COPY_RECORD_KEY, Boolean, "false", "true or false",
         "whether a dead letter has the key, value and headers of its record, or only a reference to it";
     DEAD_LETTER_TOPIC_KEY, String, "", "the name of a topic that begins with \"dlq.\"",
-        "dead-letter topic for records that are rejected or reach the delivery limit; without one, they are skipped";
+        "dead-letter topic for records that are rejected or reach the delivery limit; if it is not set, the queue \
+         keeps them for a redrive; the empty value drops them";
     START, String, "latest", "earliest, latest, or by_duration: and an ISO 8601 duration, such as by_duration:PT1H",
-        "start position in a partition for which the group has no start offset yet";
+        "start position in a partition for which the group has no start offset yet; if it is not set, workers that \
+         use gRPC begin at earliest";
     DELIVERY_COUNT_LIMIT, Int, "5", "a whole number from 1 to 32767",
         "maximum delivery attempts per record";
     HEARTBEAT_INTERVAL, Int, "", "a whole number of milliseconds from 10 to 600000",
@@ -92,7 +94,7 @@ group_config_keys! {
         "lock duration, after which an unacknowledged record is redelivered";
     BACKOFF_MAX, Int, "60000", "a whole number of milliseconds from 0 to 86400000",
         "maximum redelivery back-off";
-    BACKOFF, Int, "0", "a whole number of milliseconds from 0 to 86400000",
+    BACKOFF, Int, "1000", "a whole number of milliseconds from 0 to 86400000",
         "initial redelivery back-off; doubles with each delivery";
     RENEWAL_KEY, Boolean, "true", "true or false",
         "whether a worker can renew its locks";
@@ -155,6 +157,7 @@ pub fn describe_group_configs(
     let millis = |time: Duration| time.as_millis().to_string();
     let describe = |info: &GroupConfigInfo| {
         let value = match info.key {
+            BACKOFF => millis(config.backoff),
             BACKOFF_MAX => millis(config.backoff_max),
             DELIVERY_COUNT_LIMIT => config.delivery_count_limit.to_string(),
             HEARTBEAT_INTERVAL => config.heartbeat_interval.map(millis).unwrap_or_default(),
@@ -182,7 +185,7 @@ impl ShareConfig {
     /// contradict each other.
     ///
     /// A default never causes such a conflict. The default of the most locks is lowered to the most pending records,
-    /// and the default of the longest back-off is raised to the first back-off.
+    /// and the default of the first or the longest back-off gives way to the other one.
     pub fn parse(set: &BTreeMap<String, String>) -> Result<Self, GroupConfigError> {
         let mut config = Self::default();
         for (key, value) in set.iter().filter(|(key, _)| !is_origin_key(key)) {
@@ -241,12 +244,16 @@ impl ShareConfig {
         if !set.contains_key(BACKOFF_MAX) {
             self.backoff_max = self.backoff_max.max(self.backoff);
         }
+        if !set.contains_key(BACKOFF) {
+            self.backoff = self.backoff.min(self.backoff_max);
+        }
     }
 
     /// Sets one config. Changes nothing if it fails.
     fn set(&mut self, key: &str, value: &str) -> Result<(), GroupConfigError> {
         let info = group_config(key)?;
         if value.is_empty() && info.default.is_empty() {
+            self.drops_dead_records |= key == DEAD_LETTER_TOPIC_KEY;
             return Ok(());
         }
         let is_valid = value.len() <= VALUE_BYTES_MAX && self.set_known(info.key, value).is_some();
@@ -263,9 +270,11 @@ impl ShareConfig {
             (DEAD_LETTER_TOPIC_KEY, _) if value.starts_with(dead_letter::TOPIC_PREFIX) => {
                 self.dead_letter_topic = Some(TopicName::new(value).ok()?);
             }
-            (START, "earliest") => self.start = ShareStart::Earliest,
-            (START, "latest") => self.start = ShareStart::Latest,
-            (START, _) => self.start = ShareStart::ByDuration(parse_iso_duration(value.strip_prefix("by_duration:")?)?),
+            (START, "earliest") => self.start = Some(ShareStart::Earliest),
+            (START, "latest") => self.start = Some(ShareStart::Latest),
+            (START, _) => {
+                self.start = Some(ShareStart::ByDuration(parse_iso_duration(value.strip_prefix("by_duration:")?)?))
+            }
             (DELIVERY_COUNT_LIMIT, _) => self.delivery_count_limit = number(1, 32_767)?.try_into().ok()?,
             (HEARTBEAT_INTERVAL, _) => self.heartbeat_interval = Some(millis(10, 600_000)?),
             (ISOLATION, "read_uncommitted") => self.isolation = IsolationLevel::ReadUncommitted,
@@ -301,7 +310,9 @@ mod tests {
     fn the_table_is_sorted_and_states_the_real_defaults() {
         assert!(GROUP_CONFIG_KEYS.is_sorted_by(|one, next| one.key < next.key));
         let stated: Vec<_> = GROUP_CONFIG_KEYS.iter().map(|info| (info.key, info.default)).collect();
-        assert_eq!(parse(&stated), Ok(ShareConfig::default()));
+        // These two configs mean something else if they are set than if they are not.
+        let expected = ShareConfig { start: Some(ShareStart::Latest), drops_dead_records: true, ..Default::default() };
+        assert_eq!(parse(&stated), Ok(expected));
     }
 
     #[test]
@@ -323,7 +334,7 @@ mod tests {
             (SESSION_TIMEOUT, "2000"),
         ]);
         let expected = ShareConfig {
-            start: ShareStart::ByDuration(Duration::from_secs(3600)),
+            start: Some(ShareStart::ByDuration(Duration::from_secs(3600))),
             isolation: IsolationLevel::ReadUncommitted,
             allows_renewal: false,
             lock_duration: Duration::from_secs(5),
@@ -333,6 +344,7 @@ mod tests {
             session_timeout: Some(Duration::from_secs(2)),
             heartbeat_interval: Some(Duration::from_millis(200)),
             dead_letter_topic: TopicName::new("dlq.billing").ok(),
+            drops_dead_records: false,
             copies_dead_letters: true,
             ordering: ShareOrdering::Key,
             backoff: Duration::from_secs(3),
@@ -388,6 +400,7 @@ mod tests {
             .collect();
         let values = [LOCKS_MAX, BACKOFF_MAX, PENDING_MAX, ORDERING].map(|key| described[key].as_str());
         assert_eq!(values, ["50", "300000", "50", "none"]);
+        assert_eq!(parse(&[(BACKOFF_MAX, "10")]).unwrap().backoff, Duration::from_millis(10));
     }
 
     #[test]

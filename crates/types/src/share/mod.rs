@@ -69,7 +69,7 @@ pub enum AcknowledgeType {
     ReleaseAfter(Duration),
     /// The application has never seen the record. It is delivered again immediately, and this delivery does not count.
     Refund,
-    /// The record can't be processed. It becomes a dead letter if the group has a topic for them.
+    /// The record can't be processed. It becomes a dead letter, or a dead record if the group has no topic for those.
     Reject,
     /// The worker needs more time: the lock gets its full duration again (KIP-1222).
     Renew,
@@ -80,7 +80,7 @@ pub enum AcknowledgeType {
 pub enum Intervention {
     /// Ends the record's lock, back-off or delay. It gets at least one more delivery.
     Release,
-    /// Gives up on the record. It becomes a dead letter if the group has a topic for them.
+    /// Gives up on the record, as [`AcknowledgeType::Reject`] does.
     Reject,
 }
 

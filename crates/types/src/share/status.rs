@@ -7,11 +7,11 @@ use crate::{Offset, TimestampMs};
 /// The state of one share group in one partition, at one moment.
 ///
 /// The *window* has the unfinished records below `read_offset`. Each of them counts in exactly one of `ready`,
-/// `locked`, `delayed`, `blocked` and `dead_letters_pending`.
+/// `locked`, `delayed`, `blocked`, `dead_letters_pending` and `dead`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueStatus {
-    /// The lowest offset that is not finished.
+    /// The lowest offset that is not finished. It can be that of a dead record.
     pub start_offset: Offset,
     /// No record from this offset on was delivered or examined yet.
     pub read_offset: Offset,
@@ -27,11 +27,17 @@ pub struct QueueStatus {
     pub blocked: u64,
     /// Records that were rejected or have used up their deliveries, and whose dead letter is not written yet.
     pub dead_letters_pending: u64,
+    /// Records that were rejected or have used up their deliveries in a queue without a dead-letter topic. They wait
+    /// for a redrive, and are no lag.
+    pub dead: u64,
+    /// The offsets from `start_offset` on that are older than the topic's `retention.ms`, and stay for this queue.
+    pub held_past_retention: u64,
     /// The dead letters since the queue's offset was last reset. Unlike the counters, this number outlasts a leader.
     pub dead_letters_written: u64,
     /// The leader reads no further, because the window has reached its limit of records or of memory.
     pub is_window_full: bool,
-    /// The ten oldest unfinished records. The oldest locked record and the one that is due last are always listed too.
+    /// The ten oldest dead records, and the ten oldest other unfinished ones, in the order of their offsets. The oldest
+    /// locked record and the one that is due last are always listed too.
     pub oldest: Vec<UnfinishedRecord>,
     /// The first record of the key that most records wait for, and their number.
     pub longest_key_queue: Option<(Offset, u64)>,
@@ -120,10 +126,16 @@ pub enum RecordState {
     Delayed { until: TimestampMs },
     Blocked,
     DeadLetterPending,
+    Dead,
 }
 
 impl QueueStatus {
     /// Returns the number of records in the window.
+    pub fn in_window(&self) -> u64 {
+        self.unfinished() + self.dead
+    }
+
+    /// Returns the number of records in the window that are not dead.
     pub fn unfinished(&self) -> u64 {
         self.ready + self.locked + self.delayed + self.blocked + self.dead_letters_pending
     }
@@ -133,7 +145,7 @@ impl QueueStatus {
         self.high_watermark.map(|end| end.distance_from(self.read_offset))
     }
 
-    /// Returns the lag (KIP-1226): the window and the unread offsets. `None`: the leader did not respond.
+    /// Returns the lag (KIP-1226): the unfinished records and the unread offsets. `None`: the leader did not respond.
     pub fn lag(&self) -> Option<u64> {
         self.unread().map(|unread| unread + self.unfinished())
     }

@@ -7,8 +7,7 @@ use clap::Args;
 use highwater_client::{Admin, AdminError, Client, ConfigEntry, ErrorCode, GroupAlteration, NewTopic, TopicName};
 use highwater_types::share::dead_letter::{TOPIC_PREFIX, default_topic};
 use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, ShareConfig};
-use highwater_types::words::count;
-use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, TopicConfig};
+use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX};
 use serde::Serialize;
 
 use super::require_queue;
@@ -20,8 +19,6 @@ use crate::output::{OutputArgs, format_facts, print_message};
 pub const START_KEY: &str = "share.auto.offset.reset";
 const BACKOFF_KEY: &str = "share.redelivery.backoff.ms";
 const BACKOFF_MAX_KEY: &str = "share.redelivery.backoff.max.ms";
-/// The back-off of a new queue. Without one, a failing worker uses up all attempts within milliseconds.
-const BACKOFF_DEFAULT: Duration = Duration::from_secs(1);
 const COPIES_DEAD_LETTERS_KEY: &str = "errors.deadletterqueue.copy.record.enable";
 /// The room in a dead letter for the headers that the broker adds.
 const ADDED_HEADERS_BYTES: u64 = 4 << 10;
@@ -36,7 +33,7 @@ pub struct ConfigArgs {
     /// Per-key ordering: deliver a record only after all earlier records of its key are finished (share.ordering=key).
     #[arg(long)]
     ordered: bool,
-    /// Initial redelivery back-off. Doubles with each delivery (share.redelivery.backoff.ms; 1s in a new queue; 0 for
+    /// Initial redelivery back-off. Doubles with each delivery (share.redelivery.backoff.ms; 1s by default; 0 for
     /// none).
     #[arg(long, value_parser = parse_backoff, value_name = "TIME")]
     backoff: Option<Duration>,
@@ -54,7 +51,7 @@ pub struct ConfigArgs {
     /// missing. A new queue uses dlq.QUEUE.
     #[arg(long, value_parser = parse_dead_letter_topic, value_name = "TOPIC")]
     dead_letters: Option<TopicName>,
-    /// Disable the dead-letter topic: records that are rejected or out of attempts are skipped without a trace.
+    /// Drop records that are rejected or out of attempts, without a trace. Also drops existing dead records.
     #[arg(long, conflicts_with = "dead_letters")]
     no_dead_letters: bool,
     /// Group config to set (repeatable); see `queue describe --configs`. Durations accept units: 30s.
@@ -86,9 +83,6 @@ impl ConfigArgs {
         if !decided.contains_key(START_KEY) {
             // A worker may subscribe to a further topic. It must not skip what is there.
             self.configs.push((START_KEY.to_owned(), "earliest".to_owned()));
-        }
-        if !decided.contains_key(BACKOFF_KEY) {
-            self.backoff = Some(BACKOFF_DEFAULT.min(ShareConfig::parse_lenient(&decided).backoff_max));
         }
         if !decided.contains_key(DEAD_LETTER_TOPIC_KEY) {
             self.dead_letters = Some(TopicName::new(default_topic(queue)).map_err(Failure::usage)?);
@@ -196,7 +190,7 @@ pub struct ConfigChange<'a> {
 }
 
 /// Describes a dead-letter topic with one partition. It has as many replicas as `sources`, takes as large records,
-/// keeps them at least as long, and is in the bucket if one of them is.
+/// keeps them forever, and is in the bucket if one of them is.
 fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName]) -> NewTopic {
     let metadata = client.metadata();
     let sources = || sources.iter().filter_map(|name| metadata.topic(name.as_str()));
@@ -210,12 +204,8 @@ fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName]) -
     if let Some(key) = ["remote.storage.enable", "backup.enable"].into_iter().find(is_enabled) {
         topic = topic.config(key, "true");
     }
-    // A retention of -1 means forever, and is the largest as an unsigned number.
-    let retentions = sources().filter_map(|topic| topic.configs.get("retention.ms")?.parse::<i64>().ok());
-    let default_ms = TopicConfig::default().retention_ms.unwrap_or(u64::MAX);
-    let longest = retentions.map(i64::cast_unsigned).fold(default_ms, u64::max).cast_signed();
-    // All three are set, so that no default of the cluster deletes dead letters earlier.
-    topic.config("retention.ms", longest.to_string()).config("retention.bytes", "-1").config("cleanup.policy", "delete")
+    // All three are set, so that no default of the cluster deletes dead letters.
+    topic.config("retention.ms", "-1").config("retention.bytes", "-1").config("cleanup.policy", "delete")
 }
 
 /// Returns the configs that are set on a group.
@@ -228,7 +218,9 @@ pub async fn fetch_configs_and_rules(admin: &Admin, queue: &str) -> Result<(Conf
     let all = admin.describe_group_configs(queue).await?;
     let pair = |config: &ConfigEntry| (config.key.clone(), config.value.clone());
     let set = all.iter().filter(|config| config.overridden).map(pair).collect();
-    Ok((set, ShareConfig::parse_lenient(&all.iter().map(pair).collect())))
+    // An empty value can mean something else if it is set.
+    let in_force = all.iter().filter(|config| config.overridden || !config.value.is_empty());
+    Ok((set, ShareConfig::parse_lenient(&in_force.map(pair).collect())))
 }
 
 /// The result of `create` and `alter`.
@@ -296,18 +288,10 @@ impl Alter {
         let admin = client.admin();
         require_queue(&admin, queue).await?;
         let partitions = admin.describe_queue(queue).await?;
-        let pending: u64 = partitions.iter().map(|of| of.status.dead_letters_pending).sum();
         let mut topics: Vec<TopicName> = partitions.into_iter().map(|of| of.topic).collect();
         topics.dedup();
         let current = fetch_configs(&admin, queue).await?;
         let dead_letter_topic = current.get(DEAD_LETTER_TOPIC_KEY).filter(|name| !name.is_empty()).cloned();
-        if pending > 0 && self.unset.iter().any(|name| name == DEAD_LETTER_TOPIC_KEY) {
-            return Err(Failure::failed(format!(
-                "{} not been written yet, and would be lost without a dead-letter topic; repair that topic or choose \
-                 another one, or drop them with --no-dead-letters",
-                format_args!("{} {}", count(pending, "dead letter"), if pending == 1 { "has" } else { "have" })
-            )));
-        }
         let change =
             ConfigChange { queue, topics: &topics, current, set, unset: &self.unset, is_dry_run: self.dry_run };
         let configs = Box::pin(self.configs.apply(&client, change)).await?;

@@ -30,8 +30,8 @@ const OLDEST_SHOWN_MAX: usize = 10;
 ///
 /// START is the lowest offset that is not finished. The partition's leader has not read UNREAD records yet. A worker
 /// can get READY records immediately, and holds LOCKED ones. DELAYED records wait for their delivery time or their
-/// back-off, and BLOCKED ones for an earlier record of their key. LAG counts all unfinished records. A dash means
-/// unknown, because the leader does not respond.
+/// back-off, and BLOCKED ones for an earlier record of their key. LAG counts all unfinished records that are not dead.
+/// A dash means unknown, because the leader does not respond.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -127,6 +127,7 @@ impl From<&UnfinishedRecord> for RecordRow {
             RecordState::Delayed { until } => ("delayed", None, Some(utc::format(until.get()))),
             RecordState::Blocked => ("blocked", None, None),
             RecordState::DeadLetterPending => ("dead_letter_pending", None, None),
+            RecordState::Dead => ("dead", None, None),
         };
         Self { offset: record.offset.get(), delivery_count: record.delivery_count, state, member, due_at }
     }
@@ -213,7 +214,7 @@ fn warnings(partition: &QueuePartition) -> Vec<String> {
         let key = status.longest_key_queue.map_or_else(String::new, |(first, records)| {
             format!(", and {} of them have the key of offset {first}", format_thousands(records))
         });
-        let records = count(status.unfinished(), "record");
+        let records = count(status.in_window(), "record");
         lines.push(format!("{name} is stalled: {records} are unfinished{key}; see `highwater explain`"));
     }
     if let Some(error) = status.dead_letter_error.as_ref().filter(|_| status.dead_letters_pending > 0) {
@@ -254,7 +255,10 @@ impl QueueOut {
                 deliveries.push_str(&format!(", with a back-off from {first} to {longest}"));
             }
             let dead_letters = match (&rules.dead_letter_topic, self.dead_letters) {
-                (None, _) => "none: records that are rejected or out of attempts are skipped".to_owned(),
+                (None, _) if rules.drops_dead_records => {
+                    "none: records that are rejected or out of attempts are skipped".to_owned()
+                }
+                (None, _) => format!("kept in the queue: {} to redrive", format_thousands(self.totals.counts.dead)),
                 (Some(topic), None) => format!("in {topic}"),
                 (Some(topic), Some(records)) => format!("in {topic}: {} to redrive", format_thousands(records)),
             };

@@ -39,8 +39,10 @@ pub struct RecordCounts {
     dead_letters_pending: u64,
     /// `None`: the leader of a partition did not respond.
     unread: Option<u64>,
-    /// The sum of the others.
+    /// The sum of the fields above.
     pub lag: Option<u64>,
+    /// Records that wait for a redrive, in a queue without a dead-letter topic.
+    pub dead: u64,
 }
 
 impl RecordCounts {
@@ -57,6 +59,7 @@ impl RecordCounts {
             dead_letters_pending: statuses().map(|status| status.dead_letters_pending).sum(),
             unread: statuses().map(QueueStatus::unread).sum(),
             lag: statuses().map(QueueStatus::lag).sum(),
+            dead: statuses().map(|status| status.dead).sum(),
         }
     }
 

@@ -22,6 +22,8 @@ const MISSING_SHOWN_MAX: usize = 10;
 /// group QUEUE.redrive tracks the progress. If an original is not in its topic any more, the command stops there and
 /// fails, unless --republish or --skip-missing is set. While another redrive of the queue runs, this one waits, for at
 /// most --timeout.
+///
+/// In a queue without a dead-letter topic, the command redelivers the dead records that the queue has kept.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   highwater queue redrive billing --dry-run
@@ -39,7 +41,8 @@ pub struct RedriveCommand {
     /// record. Nothing is republished to a compacted topic, where it would replace a newer record.
     #[arg(long)]
     republish: bool,
-    /// If an original is missing and is not republished, skip its dead letter.
+    /// If an original is missing and is not republished, skip its dead letter. Also skip dead letters that were deleted
+    /// before a redrive had read them.
     #[arg(long)]
     skip_missing: bool,
     /// Count the dead letters without redriving them.
@@ -57,16 +60,16 @@ impl RedriveCommand {
         let client = self.connect.connect().await?;
         require_queue(&client.admin(), queue).await?;
         let config = ShareConfig::parse_lenient(&fetch_configs(&client.admin(), queue).await?);
-        let Some(topic) = config.dead_letter_topic else {
+        if config.drops_dead_records {
             let name = quote(queue);
             return Err(Failure::failed(format!(
-                "queue {queue:?} has no dead-letter topic; `highwater queue alter {name} --dead-letters dlq.NAME` adds \
-                 one, and `highwater queue reset-offsets` delivers old records again"
+                "queue {queue:?} drops the records on which it gives up; `highwater queue alter {name} --dead-letters \
+                 dlq.NAME` keeps them, and `highwater queue reset-offsets` delivers old records again"
             )));
-        };
+        }
         let redrive = Redrive {
             group: queue.clone(),
-            dead_letter_topic: topic.to_string(),
+            dead_letter_topic: config.dead_letter_topic.map(|topic| topic.to_string()),
             pending_max: config.pending_max,
             records_max: self.max.unwrap_or(u64::MAX),
             republishes: self.republish,
@@ -77,7 +80,8 @@ impl RedriveCommand {
         let mut report = RedriveReport::default();
         let finished = redrive.run(&client, &mut report).await;
         if finished.is_ok() || report != RedriveReport::default() {
-            self.output.print(&report, |report| report_text(report, topic.as_str(), self.dry_run))?;
+            self.output
+                .print(&report, |report| report_text(report, redrive.dead_letter_topic.as_deref(), self.dry_run))?;
         }
         finished.map_err(to_failure)?;
         if self.dry_run {
@@ -103,12 +107,16 @@ impl RedriveCommand {
     }
 }
 
-fn report_text(report: &RedriveReport, topic: &str, is_dry_run: bool) -> String {
+fn report_text(report: &RedriveReport, topic: Option<&str>, is_dry_run: bool) -> String {
     let would = if is_dry_run { "would be " } else { "" };
-    let mut text = format!("{} of {topic} {would}redriven", count(report.redriven, "dead letter"));
+    let mut text = match topic {
+        Some(topic) => format!("{} of {topic} {would}redriven", count(report.redriven, "dead letter")),
+        None => format!("{} {would}redriven", count(report.redriven, "dead record")),
+    };
     for (records, what) in [
         (report.republished, format!("{would}republished")),
         (report.skipped, format!("{would}skipped")),
+        (report.deleted, "deleted before".to_owned()),
         (report.foreign, "not of this queue".to_owned()),
     ] {
         if records > 0 {
@@ -135,6 +143,6 @@ fn to_failure(error: RedriveError) -> Failure {
         RedriveError::Commit(error) => error.into(),
         RedriveError::Produce(error) => error.into(),
         RedriveError::Setting(error) => Failure::usage(error),
-        RedriveError::Silence { .. } | RedriveError::Busy { .. } => Failure::failed(error),
+        RedriveError::Silence { .. } | RedriveError::Gap { .. } | RedriveError::Busy { .. } => Failure::failed(error),
     }
 }

@@ -419,10 +419,13 @@ impl<'a> WorkRun<'a> {
     /// Releases a record, and says what becomes of it.
     fn release(&mut self, delivery: QueueDelivery, why: impl std::fmt::Display) {
         let at_limit = self.config.as_ref().filter(|config| delivery.delivery_count() >= config.delivery_count_limit);
-        let note = match at_limit.map(|config| &config.dead_letter_topic) {
+        let note = match at_limit {
             None => "",
-            Some(Some(_)) => "; it is out of attempts, and becomes a dead letter",
-            Some(None) => "; it is out of attempts, and is SKIPPED because the queue has no dead-letter topic",
+            Some(ShareConfig { dead_letter_topic: Some(_), .. }) => {
+                "; it is out of attempts, and becomes a dead letter"
+            }
+            Some(ShareConfig { drops_dead_records: false, .. }) => "; it is out of attempts, and waits for a redrive",
+            Some(_) => "; it is out of attempts, and is SKIPPED because the queue has --no-dead-letters",
         };
         print_message(format!("{} released: {why}{note}", delivery_name(&delivery)));
         self.acknowledge(delivery, Verdict::Released);

@@ -47,7 +47,7 @@ pub enum ShareRequest {
     /// Deletes the state of these topics. Fails if the group has members.
     DeleteOffsets(Vec<TopicId>),
     Describe {
-        is_ordered: bool,
+        config: Box<ShareConfig>,
         /// The log start offsets, as far as they are known.
         log_starts: BTreeMap<TopicPartition, Offset>,
     },
@@ -155,8 +155,8 @@ impl GroupShard {
                 self.reset_share_offsets(id, offsets).map(|(response, records)| (response, [records, marks].concat()))
             }
             ShareRequest::DeleteOffsets(topics) => self.delete_share_offsets(id, &topics),
-            ShareRequest::Describe { is_ordered, log_starts } => {
-                Ok((self.describe_share(now, id, is_ordered, &log_starts)?, Vec::new()))
+            ShareRequest::Describe { config, log_starts } => {
+                Ok((self.describe_share(now, id, &config, &log_starts)?, Vec::new()))
             }
         }
     }
@@ -165,7 +165,7 @@ impl GroupShard {
         &self,
         now: Now,
         id: &GroupId,
-        is_ordered: bool,
+        config: &ShareConfig,
         log_starts: &BTreeMap<TopicPartition, Offset>,
     ) -> Result<ShareResponse, Error> {
         let ReplayedGroup { group, shares, .. } = self.find_group(id)?;
@@ -179,7 +179,7 @@ impl GroupShard {
         let without_state = partitions.keys().copied().filter(|tp| !shares.contains_key(tp)).collect();
         for (tp, stored) in shares {
             let log_start = log_starts.get(tp).copied().unwrap_or(Offset::ZERO);
-            let status = stored.window.status(is_ordered, log_start, |id| group.members.contains_key(id), now.wall);
+            let status = stored.window.status(config, log_start, |id| group.members.contains_key(id), now.wall);
             partitions.insert(*tp, (stored.token(), status));
         }
         Ok(ShareResponse::Described { members: group.members.keys().cloned().collect(), partitions, without_state })

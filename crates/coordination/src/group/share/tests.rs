@@ -124,7 +124,7 @@ fn the_start_offset_is_stored_at_once_and_later_partitions_begin_at_their_start(
     let effects = world.shard.on_topics(world.now, &topics(&[7, 0]));
     world.append(effects.write);
     let Ok(ShareResponse::Described { partitions, .. }) =
-        world.share(ShareRequest::Describe { is_ordered: false, log_starts: [].into() })
+        world.share(ShareRequest::Describe { config: Box::default(), log_starts: [].into() })
     else {
         panic!()
     };
@@ -160,11 +160,12 @@ fn a_topic_that_is_created_after_the_subscription_is_read_from_its_beginning() {
 
 #[test]
 fn a_queue_without_workers_follows_the_name_of_its_topic_until_its_offsets_are_deleted() {
-    let listed =
-        |world: &mut World| match world.share(ShareRequest::Describe { is_ordered: false, log_starts: [].into() }) {
-            Ok(ShareResponse::Described { partitions, without_state, .. }) => (partitions.len(), without_state.len()),
-            other => panic!("{other:?}"),
-        };
+    let listed = |world: &mut World| match world
+        .share(ShareRequest::Describe { config: Box::default(), log_starts: [].into() })
+    {
+        Ok(ShareResponse::Described { partitions, without_state, .. }) => (partitions.len(), without_state.len()),
+        other => panic!("{other:?}"),
+    };
     let mut world = World::new();
     world.reset(0).unwrap();
     assert_eq!(listed(&mut world), (1, 0));

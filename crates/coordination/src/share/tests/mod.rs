@@ -1,3 +1,4 @@
+mod dead;
 mod divergence;
 mod model;
 mod outages;
@@ -22,8 +23,9 @@ fn member(number: usize) -> MemberId {
     MemberId::new(format!("m{number}")).unwrap()
 }
 
+/// Returns the configs of an ordered group without a back-off.
 fn ordered() -> ShareConfig {
-    ShareConfig { ordering: ShareOrdering::Key, ..ShareConfig::default() }
+    ShareConfig { ordering: ShareOrdering::Key, backoff: Duration::ZERO, ..ShareConfig::default() }
 }
 
 fn one(offset: i64, kind: AcknowledgeType) -> Acknowledgement {
@@ -144,7 +146,7 @@ fn the_number_of_dead_letters_outlasts_the_leader() {
         queue.leader.on_dead_letter_written(Offset::new(offset));
         queue.save();
         queue.fail_over(Offset::MAX);
-        let stored = queue.stored.status(false, Offset::ZERO, |_| true, queue.now.wall);
+        let stored = queue.stored.status(queue.leader.config(), Offset::ZERO, |_| true, queue.now.wall);
         let loaded = queue.leader.status(true, queue.now.wall);
         assert_eq!([stored.dead_letters_written, loaded.dead_letters_written], [written; 2]);
     }
@@ -157,7 +159,7 @@ fn stored_records_below_the_log_start_count_as_deleted_unless_a_member_holds_the
     assert_eq!(queue.fetch(0, 10), [(2, 1), (5, 1)]);
     queue.acknowledge(0, &[one(2, AcknowledgeType::Release), one(5, AcknowledgeType::Accept)]).unwrap();
     queue.save();
-    let status = queue.stored.status(true, Offset::new(4), |id| *id == member(1), queue.now.wall);
+    let status = queue.stored.status(&ordered(), Offset::new(4), |id| *id == member(1), queue.now.wall);
     assert_eq!((status.start_offset.get(), status.counters.deleted), (1, 3));
     assert_eq!((status.locked, status.ready, status.unfinished()), (1, 1, 2));
 }

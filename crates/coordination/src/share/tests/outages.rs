@@ -112,7 +112,8 @@ fn the_status_lists_the_oldest_lock_and_the_longest_delay_behind_any_number_of_r
 
 #[test]
 fn a_last_delivery_that_a_change_of_the_leader_has_interrupted_is_repeated() {
-    let mut queue = Queue::new(ShareConfig { delivery_count_limit: 1, ..ShareConfig::default() }, [1]);
+    let config = ShareConfig { delivery_count_limit: 1, backoff: Duration::ZERO, ..ShareConfig::default() };
+    let mut queue = Queue::new(config, [1]);
     queue.leader.acquire(&member(0), vec![Offset::ZERO], Duration::ZERO);
     queue.save();
     queue.fail_over(Offset::MAX);

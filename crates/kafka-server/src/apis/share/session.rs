@@ -13,7 +13,7 @@ use std::time::Duration;
 use highwater_broker::requests::names;
 use highwater_broker::share::{PartitionAcknowledgements, ShareFetchFrom, ShareSession};
 use highwater_security::{Operation, ResourceType};
-use highwater_types::share::{AcknowledgeType, AcquiredRange};
+use highwater_types::share::{AcknowledgeType, AcquiredRange, ShareStart};
 use highwater_types::{GroupId, MemberId, Offset, RequestError, TopicPartition};
 use kafka_protocol::error::ResponseError;
 use parking_lot::Mutex;
@@ -186,7 +186,9 @@ fn open(call: &Call, request: &ShareRequest, (group, member): (GroupId, MemberId
     let index = &call.listener.share_sessions;
     // The index stays locked, so that it gets the newer one of two concurrent sessions of a member.
     let mut by_member = index.0.lock();
-    let locks = call.listener.api.shares.open_session(&call.caller(), group.clone(), member.clone(), 0)?;
+    // Programs for Kafka count on its documented start, and do not expect old records.
+    let start = ShareStart::Latest;
+    let locks = call.listener.api.shares.open_session(&call.caller(), group.clone(), member.clone(), 0, start)?;
     let session = Arc::new(KafkaShareSession { locks, index: Arc::clone(index), progress: Mutex::default() });
     by_member.insert((group, member), Arc::downgrade(&session));
     opened.push(session);

@@ -1,6 +1,7 @@
 //! Tests of the Queues service, with complete brokers. `tests/processes/permissions` has the ACLs of each call.
 
 mod dead_letters;
+mod retention;
 
 use std::collections::HashMap;
 
@@ -309,8 +310,8 @@ async fn a_user_that_opens_all_sessions_that_it_can_leaves_some_for_others() {
     let open_all = |user: &str| {
         let caller = highwater_broker::requests::Caller::local().acting_for(super::access::identity(user));
         let member = |number| highwater_types::MemberId::new(format!("{user}-{number}")).unwrap();
-        let open =
-            |number| node.handle.api().shares.open_session(&caller, GroupId::new(GROUP).unwrap(), member(number), 0);
+        let (group, start) = (GroupId::new(GROUP).unwrap(), highwater_types::share::ShareStart::Earliest);
+        let open = |number| node.handle.api().shares.open_session(&caller, group.clone(), member(number), 0, start);
         (0..8).map_while(|number| open(number).ok()).collect::<Vec<_>>()
     };
     assert_eq!([open_all("alice"), open_all("bob")].map(|sessions| sessions.len()), [6, 2]);
@@ -340,7 +341,7 @@ async fn a_finished_record_is_redriven_and_offsets_are_deleted_once_the_group_is
         topic_id: topic_id.clone(),
         partition: 0,
         offsets: vec![0],
-        stop_at_missing: false,
+        ..Default::default()
     };
     assert!(soon(fixture.client().redrive(redrive)).await.unwrap().get_ref().missing_offsets.is_empty());
     session.send(4, fixture.fetch(1, LONG_MS));
@@ -373,7 +374,10 @@ async fn deleted_records_are_no_lag_of_a_queue_that_no_leader_has_loaded() {
     let partition = fixture.node.handle.api().partitions.find(fixture.tp).unwrap();
     soon(partition.delete_records(Some(Offset::new(2)))).await.unwrap();
     let described = fixture.describe().await.remove(0);
-    assert_eq!((described.start_offset, described.ready, described.counters.unwrap().deleted), (2, 1, 2));
+    assert_eq!(
+        (described.start_offset, described.ready + described.delayed, described.counters.unwrap().deleted),
+        (2, 1, 2)
+    );
 }
 
 #[tokio::test]
@@ -409,7 +413,8 @@ async fn group_configs_are_checked_and_take_effect_at_once() {
 #[tokio::test]
 async fn a_member_gets_one_record_after_its_locks_have_expired_and_a_discarded_fetch_does_not_count() {
     let fixture = Fixture::start().await;
-    let set = HashMap::from([("share.record.lock.duration.ms".to_owned(), "1000".to_owned())]);
+    let set = [("share.record.lock.duration.ms", "1000"), ("share.redelivery.backoff.ms", "0")];
+    let set = set.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     fixture.produce(&["a", "b"]).await;
     let mut closing = fixture.session("closing").await;
     closing.send(2, fixture.fetch(10, LONG_MS));

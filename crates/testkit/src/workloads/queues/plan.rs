@@ -50,6 +50,8 @@ pub struct QueuePlan {
     /// coordinator write many updates between two snapshots (T68).
     pub(super) has_backlog: bool,
     copies_dead_letters: bool,
+    /// Retention deletes unfinished records too, a second after they have expired.
+    limits_retention_wait: bool,
     /// `share.partition.max.record.locks` and `share.partition.max.pending.records`.
     window: (u32, u32),
 }
@@ -89,6 +91,7 @@ impl QueuePlan {
             idle: if rules.starts_at_latest { millis(&[0, 5_000, 9_000]) } else { Duration::ZERO },
             copies_dead_letters: chance(50),
             has_backlog: window == DEFAULT_WINDOW && chance(40),
+            limits_retention_wait: chance(50),
             window,
             rules,
         }
@@ -106,6 +109,9 @@ impl QueuePlan {
 
     pub(super) fn configure_topic(&self, topic: NewTopic) -> NewTopic {
         let configs: &[_] = match self.removal {
+            Removal::Retention if self.limits_retention_wait => {
+                &[("retention.ms", "2000"), ("retention.queue.wait.max.ms", "1000"), ("segment.ms", "1000")]
+            }
             Removal::Retention => &[("retention.ms", "3000"), ("segment.ms", "1000")],
             Removal::Compaction => {
                 &[("cleanup.policy", "compact"), ("segment.ms", "1000"), ("min.cleanable.dirty.ratio", "0.05")]
@@ -134,7 +140,9 @@ impl QueuePlan {
             Some(topic) => configs
                 .set("errors.deadletterqueue.topic.name", &**topic)
                 .set("errors.deadletterqueue.copy.record.enable", self.copies_dead_letters.to_string()),
-            None => configs,
+            None if self.window == DEFAULT_WINDOW => configs,
+            // Dead records would fill a small window, and nobody redrives them.
+            None => configs.set("errors.deadletterqueue.topic.name", ""),
         }
     }
 

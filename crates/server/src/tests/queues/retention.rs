@@ -1,0 +1,45 @@
+//! Tests of the records with which a queue begins, and of those that retention keeps for it.
+
+use highwater_client::{Client, QueueConfig};
+
+use super::*;
+use crate::tests::whole::start_with_config;
+
+#[tokio::test]
+async fn a_worker_that_creates_its_queue_gets_the_records_that_have_waited_for_it() {
+    let fixture = Fixture::start().await;
+    fixture.produce(&["a"]).await;
+    let client = Client::connect(format!("127.0.0.1:{}", fixture.node.handle.port())).await.unwrap();
+    let worker = client.queue_worker(QueueConfig::new("new", ["t"])).unwrap();
+    assert_eq!(soon(worker.recv()).await.unwrap().record().offset, Offset::ZERO);
+}
+
+#[tokio::test]
+async fn retention_keeps_unread_and_dead_records_until_the_queue_has_finished_them() {
+    let fake = Fake::start(1).await;
+    let node = start_with_config(&fake, 1, SimDisk::new(1), |config| config.settings.retention_interval_ms = 5).await;
+    let fixture = Fixture::create_queue(fake, node).await;
+    let client = Client::connect(format!("127.0.0.1:{}", fixture.node.handle.port())).await.unwrap();
+    let admin = client.admin();
+    admin.alter_topic("t", highwater_client::TopicAlteration::new().set("retention.ms", "0")).await.unwrap();
+    let partition = fixture.node.handle.api().partitions.find(fixture.tp).unwrap();
+    let log_start = || partition.leader_positions().unwrap().log_start.get();
+    let wait_until_held = async |records| {
+        while fixture.describe().await[0].held_past_retention != records {
+            assert_eq!(log_start(), 0);
+        }
+    };
+    fixture.produce(&["a"]).await;
+    soon(wait_until_held(1)).await;
+
+    let worker = client.queue_worker(QueueConfig::new(GROUP, ["t"])).unwrap();
+    soon(soon(worker.recv()).await.unwrap().reject()).await.unwrap();
+    fixture.produce(&["b"]).await;
+    soon(soon(worker.recv()).await.unwrap().accept()).await.unwrap();
+    soon(wait_until_held(2)).await;
+
+    let redriven = admin.redrive_dead_records(GROUP, "t", fixture.tp.partition, Offset::ZERO, 10).await.unwrap();
+    assert_eq!(redriven, [(Offset::ZERO, true)]);
+    soon(soon(worker.recv()).await.unwrap().accept()).await.unwrap();
+    eventually(|| log_start() == 2).await;
+}
