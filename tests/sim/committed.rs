@@ -114,7 +114,7 @@ fn replica_roles(image: &ClusterImage, topic: &TopicState, state: &PartitionStat
     };
     ReplicaRoles {
         replicas: state.replicas.clone(),
-        leader: state.leader,
+        leader: state.leader(),
         leader_epoch: state.leader_epoch,
         unclean_epoch: state.unclean.as_ref().map(|report| report.leader_epoch),
         isr: state.isr.clone(),

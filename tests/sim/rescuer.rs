@@ -117,7 +117,7 @@ impl Rescuer {
             // All brokers in use are back, so a fenced one is permanently gone.
             let is_destroyed =
                 !state.missing_replicas().is_empty() || state.removing.iter().any(|broker| !image.is_active(*broker));
-            state.leader.is_some_and(|leader| state.is_unusable(leader)) && is_destroyed
+            state.leader().is_some_and(|leader| state.is_unusable(leader)) && is_destroyed
         };
         self.watch.borrow().is_beyond_model()
             && topic.config().unclean_election != UncleanElection::Proactive

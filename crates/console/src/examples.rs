@@ -123,7 +123,7 @@ pub fn mirrored() -> ClusterReport {
         cut_offsets: Vec::new(),
     }));
     for (partition, state) in orders.iter() {
-        let leader = report.brokers.get_mut(&state.leader.unwrap()).unwrap();
+        let leader = report.brokers.get_mut(&state.leader().unwrap()).unwrap();
         leader.mirrors.entry("old".to_owned()).or_default().partitions.push(MirroredPartition {
             partition,
             copied_to: Offset::new(250),

@@ -203,7 +203,7 @@ fn count_partitions(report: &ClusterReport) -> PartitionCounts {
 }
 
 fn count_records(report: &ClusterReport, topic: &TopicState) -> Option<u64> {
-    let leaders: BTreeSet<Option<BrokerId>> = topic.partitions.iter().map(|partition| partition.leader).collect();
+    let leaders: BTreeSet<Option<BrokerId>> = topic.partitions.iter().map(|partition| partition.leader()).collect();
     leaders.into_iter().map(|leader| report.brokers.get(&leader?)?.topics.get(&topic.id)?.led_records).sum()
 }
 
@@ -255,7 +255,7 @@ fn summarize_brokers(report: &ClusterReport) -> Vec<BrokerSummary> {
     let mut leads: BTreeMap<BrokerId, usize> = BTreeMap::new();
     let mut replicas: BTreeMap<BrokerId, usize> = BTreeMap::new();
     for (_, partition) in report.image.partitions() {
-        if let Some(leader) = partition.leader {
+        if let Some(leader) = partition.leader() {
             *leads.entry(leader).or_default() += 1;
         }
         for broker in &partition.replicas {

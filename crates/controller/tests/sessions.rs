@@ -137,7 +137,7 @@ async fn a_broker_whose_stream_closes_is_fenced_and_its_partitions_get_another_l
     println!("stream closed -> fenced: {took:?}");
     let image = quorum.running[&1].image();
     let state = &image.topic_by_name("t").unwrap().partitions[0];
-    assert_eq!(state.leader, Some(BrokerId::new(2)));
+    assert_eq!(state.leader(), Some(BrokerId::new(2)));
     assert_eq!(last_fence_cause(&image, 1), Some(FenceCause::ConnectionClosed));
 }
 
@@ -162,7 +162,7 @@ async fn leadership_moves_away_from_a_live_broker_that_its_followers_can_t_reach
     let CommandResponse::Topic { topic } = quorum.execute(1, &create).await.unwrap() else { panic!() };
     let (tp, _) = topic.iter().next().unwrap();
     let mut images = quorum.running[&1].watch_image();
-    let moved = images.wait_for(|image| image.partition(tp).unwrap().leader == Some(BrokerId::new(2)));
+    let moved = images.wait_for(|image| image.partition(tp).unwrap().leader() == Some(BrokerId::new(2)));
     let image = tokio::time::timeout(DEADLINE, moved).await.expect("in time").unwrap().clone();
     assert!(image.is_unfenced(BrokerId::new(1)));
     assert_eq!(image.partition(tp).unwrap().unclean, None);
@@ -231,7 +231,7 @@ async fn a_broker_that_stops_is_told_when_its_leadership_has_moved() {
     });
     complete.await.expect("the broker is told");
     let image = quorum.running[&1].image();
-    assert_eq!(image.topic_by_name("t").unwrap().partitions[0].leader, Some(BrokerId::new(2)));
+    assert_eq!(image.topic_by_name("t").unwrap().partitions[0].leader(), Some(BrokerId::new(2)));
     assert_eq!(image.led_by(BrokerId::new(1)), 0);
     drop(stopping);
     fenced(&quorum, 1, true).await;
@@ -288,7 +288,7 @@ async fn isr_proposals_get_responses_one_by_one() {
     let _brokers = [LiveBroker::start(&quorum, 1).await, LiveBroker::start(&quorum, 2).await];
     let CommandResponse::Topic { topic } = quorum.execute(1, &create_topic("t", 2)).await.unwrap() else { panic!() };
     let (tp, state) = topic.iter().next().unwrap();
-    let leader = state.leader.unwrap();
+    let leader = state.leader().unwrap();
     let broker_epoch = quorum.running[&1].image().broker(leader).unwrap().broker_epoch.get();
     let propose = |tp: TopicPartition, partition_epoch: i32| AlterPartition {
         partition: Some(tp.into()),
@@ -337,7 +337,7 @@ async fn leadership_goes_back_to_the_preferred_leader() {
     let _first = LiveBroker::start(&quorum, 1).await;
     let image = quorum.running[&1].image();
     let state = image.partition(tp).unwrap().clone();
-    assert_eq!(state.leader, Some(BrokerId::new(2)));
+    assert_eq!(state.leader(), Some(BrokerId::new(2)));
     let epoch = |id: u32| image.broker(BrokerId::new(id)).unwrap().broker_epoch.get();
     let request = AlterPartitionsRequest {
         broker_id: 2,
@@ -357,7 +357,7 @@ async fn leadership_goes_back_to_the_preferred_leader() {
     let response = client_at(port).alter_partitions(request).await.unwrap().into_inner().partitions;
     assert_eq!(response[0].error, None);
     let mut images = quorum.running[&1].watch_image();
-    let back = images.wait_for(|image| image.partition(tp).unwrap().leader == Some(BrokerId::new(1)));
+    let back = images.wait_for(|image| image.partition(tp).unwrap().leader() == Some(BrokerId::new(1)));
     tokio::time::timeout(DEADLINE, back).await.expect("in time").unwrap();
 }
 

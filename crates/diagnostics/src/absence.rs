@@ -124,7 +124,7 @@ impl Scan<'_> {
                 Absence::Unusable
             };
         }
-        if partition.state.leader.is_none() {
+        if partition.state.leader().is_none() {
             return why_not_elected(partition, broker);
         }
         let Some(lagging) = self.lagging.get(&(partition.id_with_topic(), broker)) else { return Absence::Unknown };
@@ -142,7 +142,7 @@ impl Scan<'_> {
         let state = partition.state;
         // No throttle applies while producers wait for the replica.
         let leader =
-            state.leader.filter(|_| state.isr.len() >= partition.topic.config().min_insync_replicas as usize)?;
+            state.leader().filter(|_| state.isr.len() >= partition.topic.config().min_insync_replicas as usize)?;
         let of_leader = self.report.brokers.get(&leader)?;
         let configured = of_leader
             .changed_settings
@@ -168,7 +168,7 @@ fn why_not_elected(partition: &PartitionOfTopic<'_>, broker: BrokerId) -> Absenc
         Absence::Lost
     } else if condition.possibly_truncated {
         Absence::PossiblyTruncated
-    } else if state.last_known_elr.contains(&broker) && state.log_search.is_none() {
+    } else if state.last_known_elr.contains(&broker) && state.log_search().is_none() {
         Absence::Unverified
     } else {
         Absence::Leaderless

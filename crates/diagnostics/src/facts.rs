@@ -84,7 +84,8 @@ fn partition_fact(report: &ClusterReport, name: &TopicName, id: PartitionId) -> 
     let Some(state) = topic.and_then(|topic| topic.partition(id)) else {
         return format!("There is no partition {id} of a topic `{name}`.");
     };
-    let leader = state.leader.map_or_else(|| "has no leader".to_owned(), |leader| format!("is led by broker {leader}"));
+    let leader =
+        state.leader().map_or_else(|| "has no leader".to_owned(), |leader| format!("is led by broker {leader}"));
     let in_sync = if state.isr.is_empty() { "none".to_owned() } else { list(&state.isr) };
     format!("Partition {id} of `{name}` {leader}. Replicas: {}. ISR: {in_sync}.", list(&state.replicas))
 }
@@ -134,7 +135,7 @@ fn mirror_fact(report: &ClusterReport, topic: &TopicState) -> Option<String> {
 
 fn leaders_fact(topic: &TopicState) -> String {
     let mut led: BTreeMap<BrokerId, usize> = BTreeMap::new();
-    for leader in topic.partitions.iter().filter_map(|state| state.leader) {
+    for leader in topic.partitions.iter().filter_map(|state| state.leader()) {
         *led.entry(leader).or_default() += 1;
     }
     if led.is_empty() {
@@ -299,7 +300,7 @@ fn broker_facts(report: &ClusterReport, id: BrokerId) -> Vec<String> {
     let mut led = 0;
     let mut replicas = 0;
     for (_, state) in report.image.partitions() {
-        led += usize::from(state.leader == Some(id));
+        led += usize::from(state.leader() == Some(id));
         replicas += usize::from(state.replicas.contains(&id));
     }
     let mut facts = vec![

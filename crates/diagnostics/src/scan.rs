@@ -91,13 +91,13 @@ impl<'a> Scan<'a> {
         if state.is_moving() {
             self.moving.push(partition);
         }
-        let unusable_leader = state.leader.filter(|leader| state.is_unusable(*leader));
+        let unusable_leader = state.leader().filter(|leader| state.is_unusable(*leader));
         if unusable_leader.is_some_and(|leader| self.corruption(&partition, leader).is_some()) {
             self.corrupt.push(partition);
         }
         let cannot_write = unusable_leader.is_some_and(|leader| self.absence(&partition, leader) != Absence::Corrupt);
         let is_under_replicated = state.is_under_replicated();
-        match state.leader {
+        match state.leader() {
             None => self.unavailable.push(partition),
             Some(leader) if state.is_unopened(leader) => self.unavailable.push(partition),
             // A broker that can't write leads only if no other replica can.

@@ -255,7 +255,7 @@ fn partition_info(partition: u32, state: &PartitionState) -> PartitionInfo {
     let numbers = |brokers: &[BrokerId]| brokers.iter().map(|broker| broker.get()).collect();
     PartitionInfo {
         partition,
-        leader: state.leader.map(BrokerId::get),
+        leader: state.leader().map(BrokerId::get),
         leader_epoch: state.leader_epoch.get(),
         partition_epoch: state.partition_epoch.get(),
         replicas: numbers(&state.replicas),

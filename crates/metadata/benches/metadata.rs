@@ -62,7 +62,7 @@ fn create(name: String) -> AdminCommand {
 fn shrink(image: &ClusterImage) -> NodeCommand {
     let (partition, state) = image.partitions().next().unwrap();
     let member = |broker: &BrokerId| IsrMember { broker: *broker, broker_epoch: BrokerEpoch::NONE };
-    let leader = state.leader.unwrap();
+    let leader = state.leader().unwrap();
     let proposal = AlterPartition {
         partition,
         leader_epoch: state.leader_epoch,

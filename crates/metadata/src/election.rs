@@ -25,6 +25,7 @@ use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, TopicConfig};
 
 use crate::comparison::{Comparison, Elected};
+use crate::leadership::Leadership;
 use crate::partition_state::{PartitionState, UncleanReport};
 use crate::refetch::refetch_unrepairable_logs;
 
@@ -63,7 +64,7 @@ pub(crate) fn decide_leadership(
     rules: &ElectionRules<'_>,
 ) -> Option<PartitionState> {
     // The log of a fenced broker may end somewhere else once the broker is back.
-    next.log_ends.retain(|end| (rules.unfenced)(end.broker));
+    next.retain_log_ends(rules.unfenced);
     let replicas = Replicas { old, next: &next, unverified, rules };
     let mut clean = replicas.elect_copy(replicas.keep_in_sync(wished_isr));
     if clean.as_ref().is_some_and(|(_, isr)| replicas.may_end_move(isr)) {
@@ -78,6 +79,9 @@ pub(crate) fn decide_leadership(
             None => Vec::new(),
         };
         clean = Replicas { old, next: &next, unverified, rules }.elect_copy(in_sync);
+    }
+    if clean.is_none() {
+        next.open_election();
     }
     let replicas = Replicas { old, next: &next, unverified, rules };
     let (leader, isr, unclean) = match clean {
@@ -98,17 +102,16 @@ pub(crate) fn decide_leadership(
     // A replica may leave, delete its log and become a replica again while the same broker leads. Its earlier fetches
     // must not count then (T7). So a new leader epoch begins whenever a replica leaves.
     let has_let_go = old.replicas.iter().any(|b| !next.replicas.contains(b));
-    if leader != old.leader {
-        next.compared_start = leader.filter(|_| unclean.is_none()).and_then(|leader| next.later_log_start(leader));
-    }
-    if leader != old.leader || has_let_go {
-        next.leader = leader;
+    if leader != old.leader() || has_let_go {
         next.leader_epoch = next.leader_epoch.next();
     }
-    if leader.is_some() {
-        next.log_search = None;
-        next.log_ends.clear();
-        next.unclean_asked = false;
+    if let Some(leader) = leader {
+        let compared_start = if old.leader() == Some(leader) {
+            old.compared_start()
+        } else {
+            next.later_log_start(leader).filter(|_| unclean.is_none())
+        };
+        next.leadership = Leadership::Led { leader, compared_start };
     }
     if let Some(report) = unclean {
         reach::mark_if(report.discarded().is_some(), Mark::UncleanElectionDiscardsRecords);
@@ -170,7 +173,7 @@ impl Replicas<'_> {
 
     /// Returns whether an operator abandons the replica: its log can't be opened, and an unclean election is asked for.
     fn is_abandoned(&self, broker: BrokerId) -> bool {
-        self.next.unclean_asked && self.next.is_unopened(broker)
+        self.next.unclean_asked() && self.next.is_unopened(broker)
     }
 
     /// Returns whether the replica had every committed record before the change.
@@ -235,7 +238,7 @@ impl Replicas<'_> {
     ///    A log that can't be opened is passed over, unless it is the only replica. Its recovery is still to come, and
     ///    may find that it lacks records.
     fn elect_copy(&self, isr: Vec<BrokerId>) -> Option<(BrokerId, Vec<BrokerId>)> {
-        let current = self.old.leader.filter(|b| isr.contains(b));
+        let current = self.old.leader().filter(|b| isr.contains(b));
         let should_lead = |b: &BrokerId| self.is_usable(*b) && !(self.rules.drained)(*b);
         let is_reached =
             |b: &BrokerId| !isr.iter().any(|from| self.is_usable(*from) && (self.rules.cannot_reach)(*from, *b));
@@ -279,7 +282,6 @@ impl Replicas<'_> {
             isr: Vec::new(),
             elr: replicas_where(self.next, |b| self.is_copy(b)),
             last_known_elr: replicas_where(self.next, |b| self.is_unverified(b)),
-            leader: None,
             ..self.next.clone()
         };
         Comparison { state, config: self.rules.config, active: self.rules.active }.elect(self.rules.is_timeout_over)

@@ -435,7 +435,7 @@ impl ClusterImage {
 
     /// Returns the number of partitions that the broker leads.
     pub fn led_by(&self, broker: BrokerId) -> usize {
-        self.partitions().filter(|(_, state)| state.leader == Some(broker)).count()
+        self.partitions().filter(|(_, state)| state.leader() == Some(broker)).count()
     }
 
     /// Returns whether a broker that is shutting down has given up its leadership as far as possible: it leads no
@@ -443,7 +443,7 @@ impl ClusterImage {
     pub fn controlled_shutdown_is_complete(&self, broker: BrokerId) -> bool {
         self.brokers.get(&broker).is_none_or(|b| b.shutting_down)
             && !self.partitions().any(|(_, state)| {
-                state.leader == Some(broker) && state.replicas.iter().any(|r| *r != broker && self.is_active(*r))
+                state.leader() == Some(broker) && state.replicas.iter().any(|r| *r != broker && self.is_active(*r))
             })
     }
 
@@ -452,7 +452,7 @@ impl ClusterImage {
         let Some(topic) = self.topics.get(&tp.topic) else { return false };
         let Some(state) = topic.partition(tp.partition).filter(|state| state.is_offline()) else { return false };
         let is_awaited_replica = state.replicas.contains(&broker)
-            && !state.log_ends.iter().any(|end| end.broker == broker)
+            && !state.log_ends().iter().any(|end| end.broker == broker)
             && Comparison { state, config: &topic.config(), active: &|b| self.is_active(b) }.needs_log_ends();
         self.is_active(broker) && (state.unheard_brokers().contains(&broker) || is_awaited_replica)
     }
@@ -463,7 +463,7 @@ impl ClusterImage {
         let mut waiting = Vec::new();
         for topic in self.topics.values() {
             let mut config = None;
-            for (partition, state) in topic.iter().filter(|(_, state)| !state.log_ends.is_empty()) {
+            for (partition, state) in topic.iter().filter(|(_, state)| !state.log_ends().is_empty()) {
                 let config = config.get_or_insert_with(|| topic.config());
                 if (Comparison { state, config, active: &|b| self.is_active(b) }).awaits_timeout() {
                     waiting.push((partition, state.leader_epoch));

@@ -44,6 +44,7 @@ mod features;
 mod group_configs;
 mod history;
 mod image;
+mod leadership;
 mod left_behind;
 mod local_log;
 mod mirror;
@@ -89,13 +90,14 @@ pub use image::{
     BrokerEpochCounter, BrokerState, BrokerStatus, ClusterImage, ControllerState, CreatedPartitions, DEFAULT_LISTENER,
     JsonError, NODES_LISTENER, NamedEndpoint, ProducerIdCounter, TopicState,
 };
+pub use leadership::{Leadership, LogSearch, PendingElection, ReplicaLogEnd};
 pub use left_behind::{ACCESS_LEASE, CallOrigin};
 pub use local_log::{Fate, LeaderConfirmation, LeaderCopy, LogExtent, RetiredLog, Retirement};
 pub use mirror::{
     EPOCHS_ABOVE_SOURCE, MIRRORED_BY_KEY, MIRRORED_CONFIGS, Mirror, MirrorCommand, MirrorState, MirrorUpdate,
     MissedRecords, SourceTopic, TopicMirror, Writer, check_mirror_name, fence_acl,
 };
-pub use partition_state::{LogSearch, PartitionState, ReplicaLogEnd, UncleanReport};
+pub use partition_state::{PartitionState, UncleanReport};
 pub use placement::{DiskFill, PlacementBroker, place};
 pub use quotas::{ClientQuotas, QUOTA_ENTITIES_MAX, QuotaValues};
 pub use record::{Record, ReplayError};

@@ -156,7 +156,7 @@ impl RetiredLog {
         };
         if skips(Mutation::MovedLogDeletedUnconfirmed) {
             Fate::Delete
-        } else if !is_metadata_newer || state.leader.is_none() {
+        } else if !is_metadata_newer || state.leader().is_none() {
             Fate::Keep
         } else if state.may_have_discarded(self.extent) || self.leader_copy == LeaderCopy::Incomplete {
             Fate::Quarantine
@@ -174,7 +174,7 @@ impl RetiredLog {
 impl PartitionState {
     /// Returns whether a broker leads although its replica is unusable, because no other replica can.
     pub fn has_unusable_leader(&self) -> bool {
-        self.leader.is_some_and(|leader| self.is_unusable(leader))
+        self.leader().is_some_and(|leader| self.is_unusable(leader))
     }
 
     /// Returns whether a log of `broker` is from before the broker was last added as a replica. `created_in` is the
@@ -223,7 +223,7 @@ mod tests {
     use highwater_types::{PartitionId, TimestampMs, TopicId};
 
     use super::*;
-    use crate::partition_state::ReplicaLogEnd;
+    use crate::leadership::ReplicaLogEnd;
     use crate::replica_condition::Availability;
     use crate::{TierScrub, TierState, TopicTiers};
 

@@ -6,6 +6,7 @@ use highwater_types::invariant::Violation;
 use highwater_types::{BrokerId, LeaderEpoch, MoveReason, Offset, PartitionEpoch, TimestampMs, verify};
 use serde::{Deserialize, Serialize};
 
+use crate::leadership::{Leadership, LogSearch, PendingElection, ReplicaLogEnd};
 use crate::replica_condition::{Availability, LostStorage, ReplicaCondition, ReplicaConditions, is_default};
 
 /// The controllers' decision about one partition. The lists have no duplicates, and are in the order of `replicas`.
@@ -34,7 +35,8 @@ pub struct PartitionState {
     /// truncation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub last_known_elr: Vec<BrokerId>,
-    pub leader: Option<BrokerId>,
+    #[serde(flatten)]
+    pub leadership: Leadership,
     pub leader_epoch: LeaderEpoch,
     /// No record of the partition has a lower leader epoch. Lower ones belong to a deleted topic with the same name.
     #[serde(default = "lowest_epoch", skip_serializing_if = "is_lowest_epoch")]
@@ -55,20 +57,6 @@ pub struct PartitionState {
     /// Read and change them with [`Self::condition`] and [`Self::update_condition`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub conditions: ReplicaConditions,
-    /// An operator has asked for an unclean election, whatever the topic's policy. This lasts until the partition has a
-    /// leader.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub unclean_asked: bool,
-    /// The log ends that were reported for an election; empty while the partition has a leader.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub log_ends: Vec<ReplicaLogEnd>,
-    /// The log start offset of another replica, if the leader has won a clean comparison with a lower one. The leader
-    /// deletes the records before it, because a bad disk may have undone their deletion. This ends with that leader.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub compared_start: Option<Offset>,
-    /// Set from a restore of the metadata until the partition has a leader.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub log_search: Option<LogSearch>,
     /// The report of the last unclean election.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unclean: Option<UncleanReport>,
@@ -105,7 +93,7 @@ impl PartitionState {
             adding: Vec::new(),
             removing: Vec::new(),
             move_reason: MoveReason::Unknown,
-            leader: isr.first().copied(),
+            leadership: isr.first().copied().into(),
             isr,
             elr: Vec::new(),
             last_known_elr: Vec::new(),
@@ -115,10 +103,6 @@ impl PartitionState {
             abandoned_epochs: None,
             recovering: false,
             conditions: ReplicaConditions::default(),
-            unclean_asked: false,
-            log_ends: Vec::new(),
-            compared_start: None,
-            log_search: None,
             unclean: None,
             unusable_leader_epoch: None,
             changed_at: None,
@@ -126,16 +110,71 @@ impl PartitionState {
         }
     }
 
+    pub fn leader(&self) -> Option<BrokerId> {
+        match self.leadership {
+            Leadership::Led { leader, .. } => Some(leader),
+            Leadership::Electing(_) => None,
+        }
+    }
+
+    /// See [`Leadership::Led`].
+    pub fn compared_start(&self) -> Option<Offset> {
+        match self.leadership {
+            Leadership::Led { compared_start, .. } => compared_start,
+            Leadership::Electing(_) => None,
+        }
+    }
+
+    fn election(&self) -> Option<&PendingElection> {
+        match &self.leadership {
+            Leadership::Led { .. } => None,
+            Leadership::Electing(election) => Some(election),
+        }
+    }
+
+    /// Returns the pending election. If the partition has a leader, an election takes its place first.
+    pub fn open_election(&mut self) -> &mut PendingElection {
+        if !self.is_offline() {
+            self.leadership = None.into();
+        }
+        let Leadership::Electing(election) = &mut self.leadership else { unreachable!("the partition has no leader") };
+        election
+    }
+
+    /// See [`PendingElection::unclean_asked`].
+    pub fn unclean_asked(&self) -> bool {
+        self.election().is_some_and(|election| election.unclean_asked)
+    }
+
+    /// Returns the log ends that were reported for the pending election.
+    pub fn log_ends(&self) -> &[ReplicaLogEnd] {
+        self.election().map_or(&[], |election| &election.log_ends)
+    }
+
+    /// Forgets the log ends of the brokers for which `keep` is false.
+    pub(crate) fn retain_log_ends(&mut self, keep: impl Fn(BrokerId) -> bool) {
+        if let Leadership::Electing(election) = &mut self.leadership {
+            election.log_ends.retain(|end| keep(end.broker));
+        }
+    }
+
+    /// See [`PendingElection::log_search`].
+    pub fn log_search(&self) -> Option<&LogSearch> {
+        self.election()?.log_search.as_ref()
+    }
+
     /// Checks that this state, which is about to be written, may follow the state `before` it.
     pub(crate) fn check_change(&self, before: &Self) -> Result<(), Violation> {
-        let Self { replicas, adding, removing, isr, elr, last_known_elr, leader, leader_epoch, .. } = self;
+        let Self { replicas, adding, removing, isr, elr, last_known_elr, leader_epoch, .. } = self;
+        let leader = self.leader();
         let is_set_of_replicas = |list: &Vec<BrokerId>| {
             list.iter().enumerate().all(|(index, broker)| replicas.contains(broker) && !list[..index].contains(broker))
         };
         verify!([replicas, adding, removing, isr, elr, last_known_elr].into_iter().all(is_set_of_replicas), "{self:?}");
         verify!(leader.map_or(isr.is_empty(), |leader| isr.contains(&leader)), "{self:?}");
         verify!(elr.iter().all(|broker| !isr.contains(broker) && !last_known_elr.contains(broker)), "{self:?}");
-        let keeps_epoch = || *leader == before.leader && before.replicas.iter().all(|broker| replicas.contains(broker));
+        let keeps_epoch =
+            || leader == before.leader() && before.replicas.iter().all(|broker| replicas.contains(broker));
         verify!(
             *leader_epoch > before.leader_epoch || (*leader_epoch == before.leader_epoch && keeps_epoch()),
             "{before:?} becomes {self:?}"
@@ -162,7 +201,7 @@ impl PartitionState {
 
     /// Returns whether both states have the same leader, and the same brokers in the ISR.
     pub(crate) fn has_same_leadership(&self, other: &Self) -> bool {
-        self.leader == other.leader && has_same_brokers(&self.isr, &other.isr)
+        self.leader() == other.leader() && has_same_brokers(&self.isr, &other.isr)
     }
 
     /// Returns whether no move of replicas has begun or ended between the two states.
@@ -231,7 +270,7 @@ impl PartitionState {
             list.retain(stays);
         }
         self.conditions.retain(stays);
-        self.log_ends.retain(|end| stays(&end.broker));
+        self.retain_log_ends(|broker| stays(&broker));
         self.replicas = replicas;
         self.adding = adding;
         self.removing = removing;
@@ -276,35 +315,12 @@ impl PartitionState {
 
     /// Returns the brokers that the [`LogSearch`] still waits for; empty if there is no search.
     pub fn unheard_brokers(&self) -> &[BrokerId] {
-        self.log_search.as_ref().map_or(&[], |search| &search.unheard)
+        self.log_search().map_or(&[], |search| &search.unheard)
     }
 
     pub fn is_offline(&self) -> bool {
-        self.leader.is_none()
+        self.leader().is_none()
     }
-}
-
-/// The search for a partition's logs after a restore of the metadata. The partition may have moved since the backup was
-/// taken, so every broker of the cluster reports whether it has a log.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogSearch {
-    /// The brokers outside the restored replicas that have not reported yet, in ascending order. Those that joined the
-    /// cluster after the backup are listed before they have registered again.
-    pub unheard: Vec<BrokerId>,
-}
-
-/// The end of one replica's log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaLogEnd {
-    pub broker: BrokerId,
-    /// The leader epoch of the last record; [`LeaderEpoch::NONE`] for an empty log.
-    pub last_epoch: LeaderEpoch,
-    #[serde(default)]
-    pub log_start_offset: Offset,
-    /// The last high watermark that the replica has stored. Later records may be committed too.
-    #[serde(default)]
-    pub high_watermark: Offset,
-    pub log_end_offset: Offset,
 }
 
 /// The result of an unclean election: the chosen replica, and what was discarded (T19).

@@ -94,8 +94,9 @@ impl RunningMirror {
         let all = reports
             .into_iter()
             .flat_map(|(broker, report)| report.partitions.into_iter().map(move |one| (broker, one)));
-        let led = all
-            .filter(|(broker, one)| image.partition(one.partition).is_some_and(|state| state.leader == Some(*broker)));
+        let led = all.filter(|(broker, one)| {
+            image.partition(one.partition).is_some_and(|state| state.leader() == Some(*broker))
+        });
         led.map(|(_, one)| (one.partition, one)).collect()
     }
 }

@@ -18,7 +18,7 @@ const ABORT_RETRY_PAUSE: Duration = Duration::from_millis(200);
 fn led_after_promotion(topic: &TopicState, broker: BrokerId) -> impl Iterator<Item = (TopicPartition, LeaderEpoch)> {
     let led = topic.mirror.iter().flat_map(|mirror| topic.iter().map(move |(tp, state)| (mirror, tp, state)));
     led.filter(move |(mirror, _, state)| {
-        state.leader == Some(broker) && mirror.writer(state.leader_epoch) == Writer::Clients
+        state.leader() == Some(broker) && mirror.writer(state.leader_epoch) == Writer::Clients
     })
     .map(|(_, tp, state)| (tp, state.leader_epoch))
 }

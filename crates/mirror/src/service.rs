@@ -298,7 +298,7 @@ impl RunningMirror {
             )
         };
         let partitions = image.mirror_topics(&self.name).flat_map(|(topic, _)| topic.iter());
-        let led = partitions.filter(|(_, state)| state.leader == Some(self.broker.api.partitions.me()));
+        let led = partitions.filter(|(_, state)| state.leader() == Some(self.broker.api.partitions.me()));
         let (copied_bytes, bytes_per_second) = self.traffic.lock().totals(self.broker.api.clock.now());
         let mut omissions = self.groups.omissions();
         omissions.extend(self.unsupported_configs.lock().iter().filter_map(|(topic, unsupported)| {

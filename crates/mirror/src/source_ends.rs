@@ -39,7 +39,7 @@ pub(crate) async fn refresh(mirror: &RunningMirror) -> Result<(), SourceError> {
     let now = mirror.broker.now();
     let mut watched = Vec::new();
     for (topic, state) in image.mirror_topics(&mirror.name) {
-        for (tp, led) in topic.iter().filter(|(_, led)| led.leader == Some(partitions.me())) {
+        for (tp, led) in topic.iter().filter(|(_, led)| led.leader() == Some(partitions.me())) {
             let shared = Arc::clone(mirror.progress.lock().entry(tp).or_insert_with(|| Progress::shared(now)));
             let writer = state.writer(led.leader_epoch);
             if writer == Writer::Clients || !shared.lock().is_recent(now) {

@@ -307,10 +307,10 @@ impl Partitions {
         match topic.partition(tp.partition) {
             None => Err(PartitionError::UnknownPartition { asked: tp, partitions: topic.partitions.len() }),
             // If the leader is this broker, it has yet to create the log.
-            Some(state) if state.leader.is_none_or(|leader| leader == self.context.me) => {
+            Some(state) if state.leader().is_none_or(|leader| leader == self.context.me) => {
                 Err(PartitionError::NoLeader { leader_epoch: state.leader_epoch })
             }
-            Some(state) => Err(PartitionError::NotLeader { leader: state.leader, leader_epoch: state.leader_epoch }),
+            Some(state) => Err(PartitionError::NotLeader { leader: state.leader(), leader_epoch: state.leader_epoch }),
         }
     }
 

@@ -215,10 +215,10 @@ impl TestReplicas {
     /// Changes the state of a partition, as the controller does.
     pub async fn change(&mut self, tp: TopicPartition, change: impl FnOnce(&mut PartitionState)) {
         let mut state = self.image.partition(tp).unwrap().clone();
-        let leader = state.leader;
+        let leader = state.leader();
         change(&mut state);
         state.partition_epoch = state.partition_epoch.next();
-        if state.leader != leader {
+        if state.leader() != leader {
             state.leader_epoch = state.leader_epoch.next();
         }
         self.replay(Record::PartitionChanged { partition: tp, state });

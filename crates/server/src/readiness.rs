@@ -64,7 +64,7 @@ impl Readiness {
 /// - One without a leader, because it has nobody to fetch from. The missing leader may be waiting for its restart.
 /// - One that a move adds, because the partition keeps its old replicas until the move ends.
 fn has_to_catch_up(state: &PartitionState, broker: BrokerId) -> bool {
-    state.leader.is_some() && !state.isr.contains(&broker) && !state.adding.contains(&broker)
+    state.leader().is_some() && !state.isr.contains(&broker) && !state.adding.contains(&broker)
 }
 
 #[cfg(test)]
@@ -74,10 +74,10 @@ mod tests {
     #[test]
     fn a_broker_waits_for_replicas_that_have_a_leader_and_that_no_move_adds() {
         let [one, two] = [1, 2].map(BrokerId::new);
-        let behind = PartitionState { leader: Some(one), ..PartitionState::new(vec![one, two], vec![one]) };
+        let behind = PartitionState { leadership: Some(one).into(), ..PartitionState::new(vec![one, two], vec![one]) };
         assert!(has_to_catch_up(&behind, two));
         assert!(!has_to_catch_up(&behind, one));
-        assert!(!has_to_catch_up(&PartitionState { leader: None, ..behind.clone() }, two));
+        assert!(!has_to_catch_up(&PartitionState { leadership: None.into(), ..behind.clone() }, two));
         assert!(!has_to_catch_up(&PartitionState { adding: vec![two], ..behind }, two));
     }
 }

@@ -195,7 +195,7 @@ impl Scenario {
             image.active_brokers().len() == IDS.len()
                 && image
                     .partitions()
-                    .all(|(_, state)| state.leader.is_some() && state.isr.len() == state.replicas.len())
+                    .all(|(_, state)| state.leader().is_some() && state.isr.len() == state.replicas.len())
         })
         .await
     }

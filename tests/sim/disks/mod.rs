@@ -271,8 +271,8 @@ impl DiskWatch {
         self.note_timeout(partition, after);
         let mut watched = self.partitions.remove(&partition).unwrap_or_default();
         let committed = watched.committed;
-        let restored = watched.restored_after.take_if(|epoch| after.leader.is_some() && after.leader_epoch > *epoch);
-        let elected = after.leader.filter(|id| restored.is_some() || !watched.ledger.isr().contains(id));
+        let restored = watched.restored_after.take_if(|epoch| after.leader().is_some() && after.leader_epoch > *epoch);
+        let elected = after.leader().filter(|id| restored.is_some() || !watched.ledger.isr().contains(id));
         if watched.restored_after.is_none() {
             if elected.is_some() {
                 self.excuse_loss(partition, &mut watched, after.leader_epoch);

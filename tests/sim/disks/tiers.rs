@@ -64,7 +64,7 @@ impl DiskWatch {
 
     /// Returns the log end offset at the leader of each tiered partition.
     pub fn tiered_log_ends(&self) -> BTreeMap<TopicPartition, Offset> {
-        let log_end = |tp| Some((tp, self.brokers[&self.image.partition(tp)?.leader?].segments(tp).last_end()));
+        let log_end = |tp| Some((tp, self.brokers[&self.image.partition(tp)?.leader()?].segments(tp).last_end()));
         self.tiers().into_keys().filter_map(log_end).collect()
     }
 
@@ -100,7 +100,7 @@ impl DiskWatch {
             let has_served =
                 before.is_some_and(|old| old.leader_epoch == after.leader_epoch && old.isr.len() < after.isr.len());
             if let Some(watched) = self.partitions.get(&partition).filter(|watched| watched.ledger.has_discarded())
-                && let Some(leader) = after.leader.filter(|id| has_served && !watched.ledger.is_impaired(*id))
+                && let Some(leader) = after.leader().filter(|id| has_served && !watched.ledger.is_impaired(*id))
             {
                 self.check_continues_tier(leader, partition, &self.brokers[&leader].segments(partition));
             }
@@ -115,7 +115,7 @@ impl DiskWatch {
         let least = config.retention_bytes.filter(|_| config.retention_ms.is_none_or(|ms| ms > RUN_MAX_MS))?;
         let roles = self.image.partition(partition).filter(|roles| roles.leader_epoch == state.leader_epoch)?;
         let leader =
-            roles.leader.filter(|id| self.brokers[id].ended_at.is_none() && !watched.ledger.is_impaired(*id))?;
+            roles.leader().filter(|id| self.brokers[id].ended_at.is_none() && !watched.ledger.is_impaired(*id))?;
         let uploaded: u64 = watched.tier.objects.values().map(|object| object.log.bytes_from(state.start)).sum();
         let left = uploaded + self.brokers[&leader].segments(partition).bytes_from(state.end());
         let name = PartitionName::new(self.topic(partition).name.as_str(), partition.partition.get());

@@ -49,8 +49,8 @@ pub enum Trigger {
 impl Trigger {
     fn matches(self, before: &PartitionState, after: &PartitionState) -> bool {
         match self {
-            Self::LeaderChanges => after.leader.is_some() && after.leader != before.leader,
-            Self::LeaderIsGone => before.leader.is_some() && after.leader.is_none(),
+            Self::LeaderChanges => after.leader().is_some() && after.leader() != before.leader(),
+            Self::LeaderIsGone => before.leader().is_some() && after.leader().is_none(),
             Self::IsrShrinks => after.isr.len() < before.isr.len(),
             Self::IsrGrows => after.isr.len() > before.isr.len(),
             Self::MoveBegins => !before.is_moving() && after.is_moving(),

@@ -153,7 +153,7 @@ impl AimedFaults {
             Subject::TransactionalId(id) => broker_host(coordinator(&stage.image, TRANSACTIONS_TOPIC, id)?.get()),
             Subject::Group(id) => broker_host(coordinator(&stage.image, GROUPS_TOPIC, id)?.get()),
             Subject::Partition(name) => {
-                broker_host(stage.image.topic_by_name(&name.topic)?.partition(name.partition)?.leader?.get())
+                broker_host(stage.image.topic_by_name(&name.topic)?.partition(name.partition)?.leader()?.get())
             }
             Subject::Metadata => stage.active_controller.clone()?,
         };
@@ -223,5 +223,5 @@ impl AimedFaults {
 /// The leader of the partition of an internal topic that stores `id`.
 fn coordinator(image: &ClusterImage, topic: &str, id: &str) -> Option<BrokerId> {
     let topic = image.topic_by_name(topic)?;
-    topic.partition(partition_for_key(id.as_bytes(), topic.partitions.len() as u32))?.leader
+    topic.partition(partition_for_key(id.as_bytes(), topic.partitions.len() as u32))?.leader()
 }

@@ -108,7 +108,7 @@ impl Cluster {
     pub fn is_healthy(&self) -> bool {
         let image = self.image();
         self.active_brokers() == self.brokers()
-            && image.partitions().all(|(_, state)| state.leader.is_some() && state.isr.len() == state.replicas.len())
+            && image.partitions().all(|(_, state)| state.leader().is_some() && state.isr.len() == state.replicas.len())
     }
 
     /// Returns a client once all brokers are active.

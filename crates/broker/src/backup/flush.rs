@@ -123,7 +123,10 @@ impl BackupContext {
                     format!("topic {} was deleted before its upload; repeat the flush for the others", upload.topic);
                 return Err(RequestError::invalid(message));
             }
-            by_leader.entry(image.partition(upload.partition).and_then(|state| state.leader)).or_default().push(upload);
+            by_leader
+                .entry(image.partition(upload.partition).and_then(|state| state.leader()))
+                .or_default()
+                .push(upload);
         }
         let calls: Vec<_> = by_leader.into_iter().map(|(leader, uploads)| self.flush_at(leader, uploads)).collect();
         Ok(join_all(calls).await.concat())

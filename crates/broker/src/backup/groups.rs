@@ -23,7 +23,7 @@ use crate::requests::coordinator_of;
 pub(super) async fn export(link: &ClusterLink, tp: TopicPartition) -> Result<Vec<CatalogGroup>, RequestError> {
     let leader = || {
         let image = link.image();
-        let leader = image.partition(tp).and_then(|state| image.broker(state.leader?));
+        let leader = image.partition(tp).and_then(|state| image.broker(state.leader()?));
         let none = || RequestError::new(ErrorCode::CoordinatorNotAvailable, "the partition has no leader");
         Ok(leader.ok_or_else(none)?.internal_endpoint.clone())
     };

@@ -146,7 +146,7 @@ fn reject_outdated(image: &ClusterImage, me: BrokerId, batch: &mut Vec<QueuedPro
     let holds = |waiting: &QueuedProposal| {
         let proposal = &waiting.proposal;
         image.partition(proposal.partition).is_some_and(|state| {
-            state.leader == Some(me)
+            state.leader() == Some(me)
                 && state.leader_epoch <= proposal.leader_epoch
                 && state.partition_epoch <= proposal.partition_epoch
         })

@@ -164,7 +164,8 @@ impl Coordinators {
         let mut by_leader: BTreeMap<&HostPort, (Vec<GroupId>, Vec<Inspection>)> = BTreeMap::new();
         let planned = self.backlogs.lock().plan_inspections(groups, which, self.clock.now());
         for (group, inspection) in planned {
-            if let Some(leader) = image.partition(inspection.partition).and_then(|state| image.broker(state.leader?)) {
+            if let Some(leader) = image.partition(inspection.partition).and_then(|state| image.broker(state.leader()?))
+            {
                 let (groups, inspections) = by_leader.entry(&leader.internal_endpoint).or_default();
                 groups.push(group);
                 inspections.push(inspection);
@@ -227,7 +228,7 @@ impl Coordinators {
         let image = self.partitions.image();
         let mut by_leader: BTreeMap<BrokerId, Vec<TopicPartition>> = BTreeMap::new();
         for tp in wanted {
-            if let Some(leader) = image.partition(tp).and_then(|state| state.leader) {
+            if let Some(leader) = image.partition(tp).and_then(|state| state.leader()) {
                 by_leader.entry(leader).or_default().push(tp);
             }
         }

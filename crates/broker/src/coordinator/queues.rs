@@ -185,7 +185,7 @@ impl Coordinators {
         let mut by_leader: BTreeMap<&HostPort, Vec<SharePartitionId>> = BTreeMap::new();
         for (queue, _) in &stored {
             for tp in queue.partitions.keys() {
-                if let Some(leader) = image.partition(*tp).and_then(|state| image.broker(state.leader?)) {
+                if let Some(leader) = image.partition(*tp).and_then(|state| image.broker(state.leader()?)) {
                     by_leader.entry(&leader.internal_endpoint).or_default().push((queue.group.clone(), *tp));
                 }
             }

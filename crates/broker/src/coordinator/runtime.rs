@@ -153,7 +153,7 @@ where
             .topic_by_name(self.topic)
             .into_iter()
             .flat_map(|topic| topic.iter())
-            .filter(|(_, state)| state.leader == Some(me))
+            .filter(|(_, state)| state.leader() == Some(me))
             .map(|(tp, state)| (tp, state.leader_epoch))
             .collect();
         let mut shards = self.lock();
@@ -210,7 +210,7 @@ where
         let image = self.context.partitions.image();
         let me = self.context.partitions.me();
         let Some(topic) = image.topic_by_name(self.topic) else { return (Vec::new(), 0) };
-        let led = topic.iter().filter(|(_, state)| state.leader == Some(me)).map(|(tp, _)| tp.partition);
+        let led = topic.iter().filter(|(_, state)| state.leader() == Some(me)).map(|(tp, _)| tp.partition);
         (led.collect(), u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX))
     }
 
@@ -361,7 +361,7 @@ where
                 .partitions
                 .image()
                 .partition(tp)
-                .is_some_and(|state| state.leader == Some(self.context.partitions.me()));
+                .is_some_and(|state| state.leader() == Some(self.context.partitions.me()));
             // A shard of a partition that this broker leads is about to be started.
             return Err(if leads { CallError::Loading { partition } } else { self.not_coordinator_error(partition) });
         };
@@ -375,7 +375,7 @@ where
         let image = self.context.partitions.image();
         let state = image.topic_by_name(self.topic).and_then(|topic| topic.partition(partition));
         let me = self.context.partitions.me();
-        let leader = state.and_then(|state| Some((state.leader?, state.leader_epoch)));
+        let leader = state.and_then(|state| Some((state.leader()?, state.leader_epoch)));
         CallError::NotCoordinator { partition, leader: leader.filter(|(leader, _)| *leader != me) }
     }
 

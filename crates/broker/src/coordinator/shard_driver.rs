@@ -553,7 +553,10 @@ impl<S: Shard> LoadedShard<S> {
     fn current_leader(&self) -> Option<(highwater_types::BrokerId, LeaderEpoch)> {
         let image = self.context.partitions.image();
         let state = image.partition(self.partition.tp())?;
-        state.leader.filter(|leader| *leader != self.context.partitions.me()).map(|leader| (leader, state.leader_epoch))
+        state
+            .leader()
+            .filter(|leader| *leader != self.context.partitions.me())
+            .map(|leader| (leader, state.leader_epoch))
     }
 
     /// Discards the shard. Responds to everybody who waits, and cancels the actions that were given out.

@@ -437,7 +437,7 @@ fn leader_of(image: &ClusterImage, tp: TopicPartition) -> Result<(BrokerId, Host
         );
         RequestError::new(ErrorCode::UnknownPartition, message)
     })?;
-    let leader = state.leader.and_then(|leader| image.broker(leader));
+    let leader = state.leader().and_then(|leader| image.broker(leader));
     let leader = leader.ok_or_else(|| {
         let message = format!("partition {} of topic {} has no leader now", tp.partition, topic.name);
         RequestError::new(ErrorCode::LeaderNotAvailable, message)

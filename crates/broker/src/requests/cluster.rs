@@ -196,13 +196,13 @@ impl AdminRequests {
 }
 
 fn is_awaited(image: &ClusterImage, partition: TopicPartition) -> bool {
-    image.partition(partition).is_some_and(|state| state.unclean_asked)
+    image.partition(partition).is_some_and(|state| state.unclean_asked())
 }
 
 fn outcome_of_ended(image: &ClusterImage, partition: TopicPartition) -> ElectionOutcome {
     match image.partition(partition) {
         None => ElectionOutcome::UnknownPartition,
-        Some(state) if state.leader.is_some() => ElectionOutcome::Elected,
+        Some(state) if state.leader().is_some() => ElectionOutcome::Elected,
         // A replica was elected, and has failed since.
         Some(_) => ElectionOutcome::NoReplicaAvailable,
     }

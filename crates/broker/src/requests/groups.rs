@@ -584,7 +584,7 @@ pub fn coordinator_of(
     let topic =
         image.topic_by_name(topic).ok_or_else(|| not_available("the internal topic is being created; try again"))?;
     let partition = partition_for_id(key, u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX));
-    let leader = topic.partition(partition).and_then(|state| state.leader).and_then(|leader| image.broker(leader));
+    let leader = topic.partition(partition).and_then(|state| state.leader()).and_then(|leader| image.broker(leader));
     let leader = leader.ok_or_else(|| {
         not_available(&format!(
             "the coordinator of {key:?} is not available: partition {partition} of {} has no leader now",

@@ -41,7 +41,7 @@ fn describe_move(
         removing: state.removing.clone(),
         isr: state.isr.clone(),
         blocked_by: image.move_blockers(topic, state),
-        is_leader_unusable: state.leader.is_some_and(|leader| state.is_unusable(leader)),
+        is_leader_unusable: state.leader().is_some_and(|leader| state.is_unusable(leader)),
         reason: state.move_reason,
     }
 }

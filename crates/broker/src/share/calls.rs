@@ -55,7 +55,7 @@ pub(super) async fn find_queue_starts(
 ) -> Result<BTreeMap<TopicPartition, Offset>, String> {
     let mut by_leader: BTreeMap<_, Vec<u32>> = BTreeMap::new();
     for (tp, state) in image.topic_by_name(GROUPS_TOPIC).into_iter().flat_map(|topic| topic.iter()) {
-        let leader = state.leader.and_then(|leader| image.broker(leader));
+        let leader = state.leader().and_then(|leader| image.broker(leader));
         let leader = leader.ok_or_else(|| format!("partition {} of {GROUPS_TOPIC} has no leader", tp.partition))?;
         by_leader.entry((leader.id, &leader.internal_endpoint)).or_default().push(tp.partition.get());
     }
@@ -91,7 +91,7 @@ impl LedSharePartition {
         target: TopicPartition,
         call: impl FnOnce(SharePartitionsClient<Channel>) -> F,
     ) -> Result<T, RequestError> {
-        let leader_in = |image: &ClusterImage| image.partition(target).and_then(|state| state.leader);
+        let leader_in = |image: &ClusterImage| image.partition(target).and_then(|state| state.leader());
         let mut images = self.shares.link.subscribe();
         let image = Arc::clone(&images.borrow_and_update());
         let leader = leader_in(&image).and_then(|leader| image.broker(leader));

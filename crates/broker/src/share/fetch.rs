@@ -108,7 +108,7 @@ impl ShareSession {
         let me = self.shares.partitions().me();
         let topics: BTreeSet<TopicId> = fetch.partitions.iter().map(|from| from.partition.topic).collect();
         let mut partitions = topics.iter().filter_map(|topic| image.topic(*topic)).flat_map(|topic| &topic.partitions);
-        if partitions.all(|state| state.leader.is_none_or(|leader| leader == me)) {
+        if partitions.all(|state| state.leader().is_none_or(|leader| leader == me)) {
             return asked;
         }
         let sessions = u32::try_from(self.shares.session_count()).unwrap_or(u32::MAX);

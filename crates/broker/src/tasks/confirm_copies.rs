@@ -44,7 +44,7 @@ async fn ask_leaders(
 ) {
     let mut requests: BTreeMap<(BrokerId, TopicId), Vec<PartitionId>> = BTreeMap::new();
     for tp in of {
-        if let Some(leader) = image.partition(*tp).and_then(|state| state.leader) {
+        if let Some(leader) = image.partition(*tp).and_then(|state| state.leader()) {
             requests.entry((leader, tp.topic)).or_default().push(tp.partition);
         }
     }

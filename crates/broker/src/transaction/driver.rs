@@ -221,7 +221,7 @@ impl Leaders for ClusterLeaders {
     fn marker_target(&self, tp: TopicPartition) -> MarkerTarget {
         match self.partitions.image().partition(tp) {
             None => MarkerTarget::Deleted,
-            Some(state) => state.leader.map_or(MarkerTarget::NoLeader, MarkerTarget::Leader),
+            Some(state) => state.leader().map_or(MarkerTarget::NoLeader, MarkerTarget::Leader),
         }
     }
 

@@ -29,7 +29,7 @@ async fn until_replaced<T>(
 ) -> Result<T, Status> {
     let is_replaced = |image: &ClusterImage| {
         !image.is_unfenced(broker)
-            || led.iter().any(|tp| image.partition(*tp).is_none_or(|state| state.leader != Some(broker)))
+            || led.iter().any(|tp| image.partition(*tp).is_none_or(|state| state.leader() != Some(broker)))
     };
     let mut images = partitions.images();
     tokio::select! {

@@ -44,7 +44,7 @@ impl ClusterVerifier {
         let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
         let partition = partition_for_id(question.transactional_id.as_str(), count);
         let coordinates = topic.partition(partition);
-        let leader = coordinates.and_then(|state| state.leader).and_then(|leader| image.broker(leader));
+        let leader = coordinates.and_then(|state| state.leader()).and_then(|leader| image.broker(leader));
         let leader = leader.ok_or_else(|| not_available("the coordinator's partition has no leader now"))?;
         let mut client = CoordinatorClient::new(self.peers.channel(&leader.internal_endpoint));
         let request = v1::AddPartitionsToTransactionRequest {

@@ -193,7 +193,7 @@ impl Lane {
         html! {
             tr id={ "partition-" (self.partition) } {
                 td { (self.partition) }
-                td { @if let Some(leader) = state.leader { (leader) } @else { span.outage { "none" } } }
+                td { @if let Some(leader) = state.leader() { (leader) } @else { span.outage { "none" } } }
                 td.ids { (id_list(&state.replicas)) }
                 td.ids.risk[state.is_under_replicated()] { (id_list(&state.isr)) }
                 @match &self.offsets {
@@ -376,7 +376,7 @@ mod tests {
             Lane { partition: 0, state: moving, offsets: Ok(empty) },
             Lane {
                 partition: 1,
-                state: PartitionState { leader: None, ..state },
+                state: PartitionState { leadership: None.into(), ..state },
                 offsets: Err("partition 1 has <no> leader".to_owned()),
             },
         ];

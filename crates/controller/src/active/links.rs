@@ -182,7 +182,8 @@ mod tests {
             image.brokers.insert(b(id), broker);
         }
         let replicas = vec![b(1), b(2), b(3)];
-        let state = PartitionState { leader: Some(b(leader)), ..PartitionState::new(replicas.clone(), replicas) };
+        let state =
+            PartitionState { leadership: Some(b(leader)).into(), ..PartitionState::new(replicas.clone(), replicas) };
         let id = TopicId::from_u128(7);
         let topic = TopicState::new(id, "t".parse().unwrap(), vec![state], BTreeMap::new());
         image.topics.insert(id, topic.into());

@@ -111,7 +111,7 @@ pub fn mirror_status(
     let mut cut_off: BTreeMap<&str, Vec<BrokerId>> = BTreeMap::new();
     for (broker, report) in reports {
         let is_led = |one: &&MirroredPartition| {
-            image.partition(one.partition).is_some_and(|state| state.leader == Some(*broker))
+            image.partition(one.partition).is_some_and(|state| state.leader() == Some(*broker))
         };
         partitions.extend(report.partitions.iter().filter(is_led).map(|one| (one.partition, one)));
         groups.extend(report.groups.iter().map(|one| (&one.group, one)));

@@ -72,7 +72,7 @@ impl ClusterReport {
     /// is not loaded.
     pub fn lacks_groups(&self) -> bool {
         let Some(topic) = self.image.topic_by_name(highwater_types::GROUPS_TOPIC) else { return false };
-        let mut coordinators = topic.partitions.iter().map(|state| self.brokers.get(&state.leader?));
+        let mut coordinators = topic.partitions.iter().map(|state| self.brokers.get(&state.leader()?));
         coordinators.any(|report| report.is_none_or(|report| report.lacks_groups))
     }
 

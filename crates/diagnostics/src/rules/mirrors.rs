@@ -157,7 +157,7 @@ impl<'a> MirrorFacts<'a> {
         let mut late: BTreeMap<LagCause, Vec<LatePartition<'_>>> = BTreeMap::new();
         for (&leader, broker) in &self.brokers {
             for progress in &broker.partitions {
-                let is_led = image.partition(progress.partition).is_some_and(|state| state.leader == Some(leader));
+                let is_led = image.partition(progress.partition).is_some_and(|state| state.leader() == Some(leader));
                 let topic = image.topic(progress.partition.topic).and_then(|topic| copied.get(&topic.name).copied());
                 let behind = progress.behind.filter(|behind| is_led && *behind > BEHIND_MAX);
                 if let Some((topic, behind)) = topic.zip(behind) {

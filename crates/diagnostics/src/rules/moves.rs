@@ -88,7 +88,7 @@ fn obstacles(
 /// Returns the leader if its log is corrupt or its disk has failed, and no new replica is known to catch up. A leader
 /// with a full disk still serves its log.
 fn unreadable_leader(scan: &Scan<'_>, partition: &PartitionOfTopic<'_>) -> Option<(Absence, BrokerId)> {
-    let leader = partition.state.leader.filter(|leader| partition.state.is_unusable(*leader))?;
+    let leader = partition.state.leader().filter(|leader| partition.state.is_unusable(*leader))?;
     let catches_up = |broker: &BrokerId| {
         let lagging = scan.lagging.get(&(partition.id_with_topic(), *broker));
         lagging.and_then(|lagging| lagging.catch_up_rate).is_some_and(|records| records > 0.0)

@@ -151,7 +151,9 @@ fn unavailable(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
 fn awaited_brokers(state: &PartitionState) -> Vec<BrokerId> {
     let missing = state.missing_replicas();
     let is_awaited = |broker: &BrokerId| {
-        missing.contains(broker) || state.is_unusable(*broker) || state.log_ends.iter().all(|end| end.broker != *broker)
+        missing.contains(broker)
+            || state.is_unusable(*broker)
+            || state.log_ends().iter().all(|end| end.broker != *broker)
     };
     let mut awaited: Vec<BrokerId> = state.candidates().filter(is_awaited).collect();
     if awaited.is_empty() {
@@ -269,7 +271,7 @@ fn writes_rejected(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding
 /// Describes partitions that have enough in-sync replicas, but whose leader can't write.
 fn leader_without_disk(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
     let why_unusable = |partition: &PartitionOfTopic<'_>| {
-        let leader = partition.state.leader?;
+        let leader = partition.state.leader()?;
         Some((scan.absence(partition, leader), leader))
     };
     let causes: Causes = affected.partitions.iter().filter_map(why_unusable).collect();
@@ -281,7 +283,7 @@ fn leader_without_disk(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Fin
 
 /// Describes partitions whose leader has corrupt records.
 fn records_corrupt(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>) -> Finding {
-    let leaders = affected.partitions.iter().filter_map(|partition| Some((partition, partition.state.leader?)));
+    let leaders = affected.partitions.iter().filter_map(|partition| Some((partition, partition.state.leader()?)));
     let causes: Causes = leaders.clone().map(|(_, leader)| (Absence::Corrupt, leader)).collect();
     let ranges = leaders.filter_map(|(partition, leader)| scan.corruption(partition, leader));
     let are_all_uploaded = ranges.clone().all(|corrupt| {

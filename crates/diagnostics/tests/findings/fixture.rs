@@ -151,8 +151,8 @@ pub fn leave_isr(partition: &mut PartitionState, broker: u32, at: TimestampMs) {
     if partition.isr.len() < partition.replicas.len().min(2) {
         partition.elr.push(b(broker));
     }
-    if partition.leader == Some(b(broker)) {
-        partition.leader = partition.isr.first().copied();
+    if partition.leader() == Some(b(broker)) {
+        partition.leadership = partition.isr.first().copied().into();
     }
     partition.changed_at = Some(at);
 }

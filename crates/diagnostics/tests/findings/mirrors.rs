@@ -29,7 +29,7 @@ pub fn mirror(fixture: &mut Fixture, topic: &str) {
         missed: None,
         cut_offsets: Vec::new(),
     }));
-    let leaders: Vec<_> = fixture.topic(topic).iter().map(|(tp, state)| (tp, state.leader.unwrap())).collect();
+    let leaders: Vec<_> = fixture.topic(topic).iter().map(|(tp, state)| (tp, state.leader().unwrap())).collect();
     for (partition, leader) in leaders {
         report(fixture, leader.get()).partitions.push(MirroredPartition {
             partition,

@@ -49,7 +49,7 @@ fn partitions_whose_copies_are_lost_name_the_way_to_go_on_without_the_records() 
     let mut fixture = Fixture::new(3, &[("logs", &[&[2, 3], &[1]])]);
     let partition = &mut fixture.topic("logs").partitions[0];
     partition.isr.clear();
-    partition.leader = None;
+    partition.leadership = None.into();
     partition.changed_at = Some(ago(600));
     partition.last_known_elr = vec![b(2), b(3)];
     let lost =
@@ -75,7 +75,7 @@ fn a_broker_that_has_kept_the_log_of_a_lost_partition_is_named() {
     let topic = fixture.topic("logs");
     let tp = highwater_types::TopicPartition::new(topic.id, highwater_types::PartitionId::new(0));
     let partition = &mut topic.partitions[0];
-    (partition.leader, partition.isr) = (None, Vec::new());
+    (partition.leadership, partition.isr) = (None.into(), Vec::new());
     let lost =
         LostStorage { kind: LossKind::Missing { served_epoch: BrokerEpoch::new(1) }, found_in: BrokerEpoch::new(2) };
     partition.update_condition(b(2), |condition| condition.lost = Some(lost));
@@ -321,12 +321,12 @@ fn after_a_restore_of_the_metadata_the_brokers_that_may_have_the_logs_are_named(
     let mut fixture = Fixture::new(3, &[("logs", &[&[2], &[1]])]);
     let partition = &mut fixture.topic("logs").partitions[0];
     partition.isr.clear();
-    partition.leader = None;
+    partition.leadership = None.into();
     partition.changed_at = Some(ago(600));
     partition.last_known_elr = vec![b(2)];
     let lost = LostStorage { kind: LossKind::Gone, found_in: BrokerEpoch::new(2) };
     partition.update_condition(b(2), |condition| condition.lost = Some(lost));
-    partition.log_search = Some(highwater_metadata::LogSearch { unheard: vec![b(4)] });
+    partition.open_election().log_search = Some(highwater_metadata::LogSearch { unheard: vec![b(4)] });
     fixture.assert_finds(
         "replicas_lost: `logs`: 1 of 2 partitions is offline (since 09:50:00 UTC, 10 min ago). No \
          remaining replica is known to have all records: broker 2 has lost its replica. The metadata was restored \

@@ -225,8 +225,8 @@ pub(super) fn describe_partition(
     let nodes = |brokers: &[BrokerId]| brokers.iter().map(|broker| node_id(*broker)).collect();
     let is_offline = |broker: &BrokerId| !image.is_unfenced(*broker) || state.is_unusable(*broker);
     let offline: Vec<_> = state.replicas.iter().copied().filter(is_offline).collect();
-    let leader = state.leader.filter(|leader| listener.online_endpoint(image, *leader).is_some());
-    let error = match (state.leader, leader) {
+    let leader = state.leader().filter(|leader| listener.online_endpoint(image, *leader).is_some());
+    let error = match (state.leader(), leader) {
         (_, Some(_)) => error::NONE,
         (Some(leader), None) if image.is_unfenced(leader) => ResponseError::ListenerNotFound.code(),
         _ => ResponseError::LeaderNotAvailable.code(),

@@ -49,7 +49,7 @@ struct PlannedTraffic {
 
 impl PlannedTraffic {
     fn new(planner: &Planner<'_>, stated: &ClusterTraffic) -> Self {
-        let leader_of = |placed: &Placed| planner.image.partition(placed.id).and_then(|state| state.leader);
+        let leader_of = |placed: &Placed| planner.image.partition(placed.id).and_then(|state| state.leader());
         let busy = |placed: &Placed| stated.get(leader_of(placed)?)?.busy_partitions.get(&placed.id).copied();
         let mut quiet_partitions: BTreeMap<BrokerId, u64> = BTreeMap::new();
         for leader in planner.partitions.iter().filter(|placed| busy(placed).is_none()).filter_map(leader_of) {

@@ -29,7 +29,7 @@ pub type Unreachable = BTreeSet<(BrokerId, BrokerId)>;
 pub fn cut_off_partitions(image: &ClusterImage, unreachable: &Unreachable) -> BTreeSet<TopicPartition> {
     let cut: BTreeSet<BrokerId> = unreachable.iter().map(|(_, leader)| *leader).collect();
     let led_there = image.topics.values().flat_map(|topic| topic.iter().map(move |(tp, state)| (topic, tp, state)));
-    let led_there = led_there.filter(|(.., state)| state.leader.is_some_and(|leader| cut.contains(&leader)));
+    let led_there = led_there.filter(|(.., state)| state.leader().is_some_and(|leader| cut.contains(&leader)));
     let cut_off =
         led_there.filter(|(topic, _, state)| find_leader_beyond_cut(image, topic, state, unreachable).is_some());
     cut_off.map(|(_, tp, _)| tp).collect()
@@ -66,7 +66,7 @@ pub(super) fn leave_isolated_broker(image: &ClusterImage, inputs: DecisionInputs
         let others: Vec<BrokerId> = old.isr.iter().copied().filter(|member| *member != broker).collect();
         let reached: Vec<BrokerId> =
             others.iter().copied().filter(|to| !inputs.unanswered_pings.contains(&(broker, *to))).collect();
-        let isr = match old.leader? {
+        let isr = match old.leader()? {
             leader if reached.contains(&leader) => return None,
             // With a leader that the broker still reaches, all replicas can be in sync again.
             leader if leader == broker && !reached.is_empty() => reached,
@@ -74,7 +74,7 @@ pub(super) fn leave_isolated_broker(image: &ClusterImage, inputs: DecisionInputs
         };
         let config = image.topic(partition.topic)?.config();
         let state = brokers.decide_leadership(old, old.clone(), &isr, &[], &config)?;
-        let leader = state.leader.filter(|leader| isr.contains(leader))?;
+        let leader = state.leader().filter(|leader| isr.contains(leader))?;
         let connected = old.isr.iter().filter(|member| !inputs.unanswered_pings.contains(&(**member, leader))).count();
         let takes_writes = connected >= config.min_insync_effective(old.replication_factor());
         reach::mark_if(takes_writes, Mark::IsolatedBrokerLeft);
@@ -90,7 +90,7 @@ fn find_leader_beyond_cut(
     state: &PartitionState,
     unreachable: &Unreachable,
 ) -> Option<BrokerId> {
-    let leader = state.leader.filter(|_| !state.recovering)?;
+    let leader = state.leader().filter(|_| !state.recovering)?;
     let reaches = |from: BrokerId, to: BrokerId| from == to || !unreachable.contains(&(from, to));
     // Only replicas with every committed record count, on either side.
     let is_copy = |b: &BrokerId| state.isr.contains(b) || state.elr.contains(b);

@@ -9,6 +9,7 @@ use super::{Brokers, Decision};
 use crate::command::{CommandResponse, Election, ElectionOutcome};
 use crate::election;
 use crate::image::{ClusterImage, TopicState};
+use crate::leadership::Leadership;
 use crate::partition_state::PartitionState;
 use crate::record::Record;
 
@@ -38,7 +39,7 @@ pub fn next_preferred_returns(
     for (partition, state) in image.partitions() {
         let Some(preferred) = available_preferred_leader(image, state) else { continue };
         let has_lost_object = || image.tier(partition).and_then(|tier| tier.scrub.as_ref()?.lost.as_ref()).is_some();
-        if state.leader == Some(preferred) || must_stay(partition) || has_lost_object() {
+        if state.leader() == Some(preferred) || must_stay(partition) || has_lost_object() {
             continue;
         }
         let count = counts.entry(preferred).or_default();
@@ -64,7 +65,8 @@ fn can_take_over(image: &ClusterImage, state: &PartitionState, broker: BrokerId)
 /// Elects the first of the followers `successors` that can lead now. The ISR stays. Returns `None` if none can lead.
 pub(super) fn hand_over(image: &ClusterImage, old: &PartitionState, successors: &[BrokerId]) -> Option<PartitionState> {
     let leader = successors.iter().copied().find(|broker| can_take_over(image, old, *broker))?;
-    let next = PartitionState { leader: Some(leader), leader_epoch: old.leader_epoch.next(), ..old.clone() };
+    let leadership = Leadership::Led { leader, compared_start: old.compared_start() };
+    let next = PartitionState { leadership, leader_epoch: old.leader_epoch.next(), ..old.clone() };
     election::with_new_partition_epoch(old, next)
 }
 
@@ -99,7 +101,7 @@ pub(super) fn elect_leaders(
 
 fn elect_preferred_leader(image: &ClusterImage, old: &PartitionState) -> (ElectionOutcome, Option<PartitionState>) {
     let preferred = old.replicas.first().copied();
-    if preferred == old.leader && preferred.is_some() {
+    if preferred == old.leader() && preferred.is_some() {
         return (ElectionOutcome::NotNeeded, None);
     }
     match hand_over(image, old, preferred.as_slice()) {
@@ -114,7 +116,7 @@ fn elect_preferred_leader(image: &ClusterImage, old: &PartitionState) -> (Electi
 /// **Example**: a partition moves from broker 1 to broker 2, which has copied a tenth of the log. Broker 1 restarts,
 /// and an operator asks for unclean elections in the whole cluster. Broker 2 would win, and nine tenths would be lost.
 fn waits_for_copies_of_move(state: &PartitionState) -> bool {
-    state.is_moving() && state.leader.is_none() && state.candidates().any(|broker| state.seems_intact(broker))
+    state.is_moving() && state.leader().is_none() && state.candidates().any(|broker| state.seems_intact(broker))
 }
 
 /// Holds an unclean election as soon as possible, whatever the topic's policy (T19). The request is noted in the
@@ -128,7 +130,7 @@ fn ask_for_unclean_election(
     topic: &TopicState,
     old: &PartitionState,
 ) -> (ElectionOutcome, Option<PartitionState>) {
-    if old.leader.is_some_and(|leader| !old.is_unopened(leader)) {
+    if old.leader().is_some_and(|leader| !old.is_unopened(leader)) {
         return (ElectionOutcome::NotNeeded, None);
     }
     if !old.replicas.iter().any(|replica| image.is_active(*replica) && !old.is_unopened(*replica)) {
@@ -136,10 +138,10 @@ fn ask_for_unclean_election(
     }
     let config = topic.config();
     let mut next = old.clone();
-    next.unclean_asked = true;
+    next.open_election().unclean_asked = true;
     let settled = brokers.decide_leadership(old, next, &old.isr, &[], &config);
     match &settled {
-        Some(state) if state.leader.is_some() => (ElectionOutcome::Elected, settled),
+        Some(state) if state.leader().is_some() => (ElectionOutcome::Elected, settled),
         _ => (ElectionOutcome::Awaited, settled),
     }
 }

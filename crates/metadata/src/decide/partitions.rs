@@ -9,7 +9,8 @@ use super::{Brokers, Decision, check_broker_epoch, restored};
 use crate::command::{AlterPartition, AlteredPartition, CommandResponse, IsrMember, PartitionLogEnd};
 use crate::error::{CommandError, Ineligible};
 use crate::image::ClusterImage;
-use crate::partition_state::{PartitionState, ReplicaLogEnd};
+use crate::leadership::ReplicaLogEnd;
+use crate::partition_state::PartitionState;
 use crate::record::Record;
 use crate::replica_condition::{LogPresence, LossKind, LostStorage, ReplicaReport};
 
@@ -71,8 +72,8 @@ fn decide_proposal(
     if asked > current {
         return Err(CommandError::UnknownLeaderEpoch { partition, asked, current });
     }
-    if old.leader != Some(broker) {
-        return Err(CommandError::NotLeader { partition, broker, leader: old.leader });
+    if old.leader() != Some(broker) {
+        return Err(CommandError::NotLeader { partition, broker, leader: old.leader() });
     }
     let asked = proposal.partition_epoch;
     let current = old.partition_epoch;

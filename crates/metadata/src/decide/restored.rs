@@ -28,7 +28,8 @@ use super::{Brokers, Decision, check_broker_epoch};
 use crate::command::{CommandResponse, KnownMetadata, Registration};
 use crate::error::CommandError;
 use crate::image::ClusterImage;
-use crate::partition_state::{LogSearch, PartitionState};
+use crate::leadership::{Leadership, LogSearch, PendingElection};
+use crate::partition_state::PartitionState;
 use crate::record::Record;
 
 /// The leader epochs that a restore skips. No partition had as many leaders between the copy and its restore.
@@ -115,7 +116,7 @@ impl NewRestores {
     /// the brokers in `to_search`.
     pub(super) fn distrust_copies(&self, state: &mut PartitionState, to_search: &BTreeSet<BrokerId>) -> Vec<BrokerId> {
         reach::mark(Mark::MetadataRestored);
-        state.log_search.get_or_insert_default();
+        state.open_election().log_search.get_or_insert_default();
         extend_search(state, to_search);
         distrust_copies(state, self.uncounted)
     }
@@ -146,9 +147,17 @@ pub(super) fn brokers_to_search(
     }
 }
 
+/// Returns the brokers that the search for logs waits for, or `None` if there is no search.
+fn unheard_brokers(leadership: &mut Leadership) -> Option<&mut Vec<BrokerId>> {
+    match leadership {
+        Leadership::Electing(PendingElection { log_search: Some(LogSearch { unheard }), .. }) => Some(unheard),
+        Leadership::Electing(_) | Leadership::Led { .. } => None,
+    }
+}
+
 /// Adds those of `brokers` that are not replicas to the partition's search for logs. Returns whether there is a search.
 pub(super) fn extend_search(state: &mut PartitionState, brokers: &BTreeSet<BrokerId>) -> bool {
-    let Some(LogSearch { unheard }) = &mut state.log_search else { return false };
+    let Some(unheard) = unheard_brokers(&mut state.leadership) else { return false };
     unheard.extend(brokers.iter().filter(|broker| !state.replicas.contains(broker)));
     unheard.sort_unstable();
     unheard.dedup();
@@ -158,8 +167,8 @@ pub(super) fn extend_search(state: &mut PartitionState, brokers: &BTreeSet<Broke
 /// Takes the report of a broker that the search for logs waits for. With a log, the broker becomes a candidate of the
 /// election, like the restored replicas. Has no effect for other brokers.
 pub(super) fn note_search_result(state: &mut PartitionState, broker: BrokerId, has_log: bool) {
-    let Some(search) = state.log_search.as_mut().filter(|search| search.unheard.contains(&broker)) else { return };
-    search.unheard.retain(|unheard| *unheard != broker);
+    let Some(unheard) = unheard_brokers(&mut state.leadership).filter(|all| all.contains(&broker)) else { return };
+    unheard.retain(|other| *other != broker);
     if !has_log {
         return;
     }
@@ -194,9 +203,10 @@ fn distrust_copies(state: &mut PartitionState, restores: u32) -> Vec<BrokerId> {
         // A replica that was new in the copy may have caught up since, and have the only log after the move has ended.
         condition.new_since = None;
     });
-    state.log_ends.clear();
+    let election = state.open_election();
+    election.log_ends.clear();
     // An operator's request is from the time of the copy too. It would end the wait for the replicas that are away.
-    state.unclean_asked = false;
+    election.unclean_asked = false;
     state.replicas.clone()
 }
 
@@ -217,7 +227,7 @@ pub(super) fn report_later_epochs(
     let epochs: BTreeMap<_, _> = epochs.iter().copied().collect();
     let records = Brokers::unchanged(image).decide_leadership_where(|partition, _, next| {
         let known =
-            epochs.get(&partition).filter(|known| next.leader == Some(broker) && **known > next.leader_epoch)?;
+            epochs.get(&partition).filter(|known| next.leader() == Some(broker) && **known > next.leader_epoch)?;
         if known.get().saturating_sub(next.leader_epoch.get()) < LEADER_EPOCHS_SKIPPED {
             reach::mark(Mark::LeaderKnowsLaterEpoch);
             return Some(distrust_copies(next, 1));

@@ -138,7 +138,7 @@ pub(super) fn commit_tiers(
         let tp = commit.partition;
         let state = image
             .partition(tp)
-            .filter(|state| (state.leader, state.leader_epoch) == (Some(broker), commit.leader_epoch))?;
+            .filter(|state| (state.leader(), state.leader_epoch) == (Some(broker), commit.leader_epoch))?;
         image.tiers.topics.get(&tp.topic).filter(|tiers| tiers.since == commit.since)?;
         let next = next_state(changed.get(&tp).or(image.tier(tp))?, commit)?;
         changed.insert(tp, next);

@@ -342,7 +342,12 @@ fn new_partitions(
     let create = |replicas: Vec<BrokerId>| {
         let isr: Vec<BrokerId> = replicas.iter().copied().filter(|b| image.is_active(*b)).collect();
         let leader = isr.iter().copied().min_by_key(|b| (disks.reject_writes(*b), !image.takes_load(*b)));
-        PartitionState { leader, leader_epoch, first_epoch: leader_epoch, ..PartitionState::new(replicas, isr) }
+        PartitionState {
+            leadership: leader.into(),
+            leader_epoch,
+            first_epoch: leader_epoch,
+            ..PartitionState::new(replicas, isr)
+        }
     };
     replicas.into_iter().map(create).collect()
 }

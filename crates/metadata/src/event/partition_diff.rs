@@ -46,8 +46,8 @@ impl<'a> PartitionDiff<'a> {
     }
 
     fn leader_changed(&self, at: TimestampMs) -> Option<EventKind> {
-        let from = self.old.leader;
-        let to = self.new.leader;
+        let from = self.old.leader();
+        let to = self.new.leader();
         if from == to {
             return None;
         }
@@ -74,10 +74,10 @@ impl<'a> PartitionDiff<'a> {
     fn leader_cause(&self) -> LeaderCause {
         let old = self.old;
         let new = self.new;
-        if new.leader.is_some() && new.unclean != old.unclean {
+        if new.leader().is_some() && new.unclean != old.unclean {
             return LeaderCause::Unclean;
         }
-        let Some(from) = old.leader else { return LeaderCause::Unknown };
+        let Some(from) = old.leader() else { return LeaderCause::Unknown };
         let is_drained = self.image.broker(from).is_some_and(|broker| broker.drained);
         if !self.image.is_active(from) {
             LeaderCause::LeaderGone
@@ -85,12 +85,12 @@ impl<'a> PartitionDiff<'a> {
             LeaderCause::Unusable
         } else if !new.replicas.contains(&from) || is_drained {
             LeaderCause::Moved
-        } else if new.leader.is_none() {
+        } else if new.leader().is_none() {
             // The metadata was restored from an older copy, so that no replica can be trusted yet.
             LeaderCause::Unknown
         } else if !new.isr.contains(&from) {
             LeaderCause::Unusable
-        } else if new.leader == new.replicas.first().copied() {
+        } else if new.leader() == new.replicas.first().copied() {
             LeaderCause::Preferred
         } else {
             LeaderCause::Unknown
@@ -112,7 +112,7 @@ impl<'a> PartitionDiff<'a> {
             IsrCause::BrokerGone
         } else if self.new.is_unusable(broker) {
             IsrCause::Unusable
-        } else if self.new.leader == self.old.leader {
+        } else if self.new.leader() == self.old.leader() {
             IsrCause::Slow
         } else {
             IsrCause::Unknown
@@ -122,7 +122,8 @@ impl<'a> PartitionDiff<'a> {
     /// A new leader and the new replicas of a move are left out: the events of the election and of the move name them.
     fn joined_isr(&self, at: TimestampMs) -> impl Iterator<Item = EventKind> {
         let joined = self.new.isr.iter().copied().filter(move |broker| {
-            let is_in_other_event = self.new.leader == Some(*broker) || self.old.condition(*broker).new_since.is_some();
+            let is_in_other_event =
+                self.new.leader() == Some(*broker) || self.old.condition(*broker).new_since.is_some();
             !self.old.isr.contains(broker) && !is_in_other_event
         });
         joined.map(move |broker| {

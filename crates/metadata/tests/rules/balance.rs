@@ -416,7 +416,7 @@ fn replicas_leave_a_disk_that_is_full_although_they_are_not_in_sync_there() {
     let partition = cluster.topic_partition();
     let topic = Arc::make_mut(cluster.image.topics.get_mut(&partition.topic).unwrap());
     topic.partitions.iter_mut().for_each(|state| state.isr = ids(&[2]));
-    topic.partitions.iter_mut().for_each(|state| state.leader = Some(b(2)));
+    topic.partitions.iter_mut().for_each(|state| state.leadership = Some(b(2)).into());
     let next_moves = |is_full| {
         let mut disks = disks_of(&cluster.image, |_| 1000, |_| 250);
         let mut full = disks.get(b(1)).unwrap().clone();

@@ -49,7 +49,7 @@ fn fencing_the_leader_elects_from_the_isr_and_bumps_both_epochs() {
     let mut cluster = Cluster::with_topic(3, &[]);
     cluster.fence(1);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.isr, &p.elr), (Some(b(2)), &ids(&[2, 3]), &ids(&[])));
+    assert_eq!((p.leader(), &p.isr, &p.elr), (Some(b(2)), &ids(&[2, 3]), &ids(&[])));
     assert_eq!((p.leader_epoch.get(), p.partition_epoch.get()), (1, 1));
     let version = cluster.image.version;
     cluster.fence(1);
@@ -82,12 +82,12 @@ fn the_last_replica_standing_is_not_the_only_one_that_may_lead() {
     cluster.fence(2);
     cluster.fence(1);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.isr, &p.elr), (None, &ids(&[]), &ids(&[1, 2])));
+    assert_eq!((p.leader(), &p.isr, &p.elr), (None, &ids(&[]), &ids(&[1, 2])));
     cluster.restart_clean(3);
     assert_eq!(cluster.leader(), None, "3 lacks what 1 and 2 committed");
     cluster.restart_clean(2);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.isr, &p.elr), (Some(b(2)), &ids(&[2]), &ids(&[1])));
+    assert_eq!((p.leader(), &p.isr, &p.elr), (Some(b(2)), &ids(&[2]), &ids(&[1])));
     assert!(!p.recovering, "a clean election");
 }
 
@@ -99,7 +99,7 @@ fn with_durability_replicated_an_unclean_restart_removes_a_replica_from_the_elr(
     assert_eq!(cluster.partition().elr, ids(&[1, 2]));
     cluster.restart_unclean(2);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.elr, &p.last_known_elr), (None, &ids(&[1]), &ids(&[2])));
+    assert_eq!((p.leader(), &p.elr, &p.last_known_elr), (None, &ids(&[1]), &ids(&[2])));
     cluster.restart_clean(1);
     assert_eq!(cluster.leader(), Some(1));
 }
@@ -149,7 +149,7 @@ fn a_replica_on_new_disks_is_no_copy_whatever_the_durability() {
     cluster.register(2, None, false).unwrap();
     cluster.unfence(2);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.elr, &p.last_known_elr), (None, &ids(&[1]), &ids(&[2])));
+    assert_eq!((p.leader(), &p.elr, &p.last_known_elr), (None, &ids(&[1]), &ids(&[2])));
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn a_controlled_shutdown_moves_leadership_and_leaves_each_isr_that_has_other_mem
     let alone = TopicPartition::new(cluster.image.topic_by_name("u").unwrap().id, PartitionId::new(0));
     cluster.shut_down(1);
     assert_eq!((cluster.leader(), &cluster.partition().isr), (Some(2), &ids(&[2, 3])));
-    assert_eq!(cluster.image.partition(alone).unwrap().leader, Some(b(1)), "nobody else can");
+    assert_eq!(cluster.image.partition(alone).unwrap().leader(), Some(b(1)), "nobody else can");
     assert!(cluster.image.controlled_shutdown_is_complete(b(1)));
     cluster.fence(1);
     assert_eq!(cluster.image.partition(alone).unwrap().elr, ids(&[1]));
@@ -217,7 +217,7 @@ fn a_controlled_shutdown_moves_leadership_and_leaves_each_isr_that_has_other_mem
     let unfence = NodeCommand::UnfenceBroker { broker: b(1), broker_epoch };
     assert_eq!(cluster.run(&unfence).unwrap_err().code(), ErrorCode::BrokerShuttingDown);
     cluster.restart_clean(1);
-    assert_eq!(cluster.image.partition(alone).unwrap().leader, Some(b(1)));
+    assert_eq!(cluster.image.partition(alone).unwrap().leader(), Some(b(1)));
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn a_leader_that_is_shutting_down_hands_over_to_the_first_replica_that_joins_the
     let error = cluster.propose(proposal).unwrap_err();
     assert_eq!(error.code(), ErrorCode::FencedLeaderEpoch);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.isr, &p.elr), (Some(b(2)), &ids(&[2]), &ids(&[1])));
+    assert_eq!((p.leader(), &p.isr, &p.elr), (Some(b(2)), &ids(&[2]), &ids(&[1])));
     assert!(cluster.image.controlled_shutdown_is_complete(b(1)));
 }
 
@@ -328,13 +328,13 @@ fn a_balanced_election_waits_for_the_last_known_elr_and_chooses_by_epoch_then_of
     assert_eq!(cluster.leader(), None, "2 has not said where it ends");
     cluster.report_end(2, 1, 100);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.isr, &p.elr), (Some(b(2)), &ids(&[2]), &ids(&[])));
+    assert_eq!((p.leader(), &p.isr, &p.elr), (Some(b(2)), &ids(&[2]), &ids(&[])));
     assert!(p.recovering);
     let report = p.unclean.as_ref().unwrap();
     assert_eq!(report.chosen.broker, b(2));
     assert_eq!(report.discarded(), Some((Offset::new(100), Offset::new(500))));
     assert_eq!(report.leader_epoch, p.leader_epoch);
-    assert!(report.not_heard.is_empty() && p.log_ends.is_empty());
+    assert!(report.not_heard.is_empty() && p.log_ends().is_empty());
 }
 
 #[test]
@@ -347,7 +347,7 @@ fn a_proactive_election_chooses_among_the_online_brokers_and_names_the_others() 
     assert_eq!(cluster.leader(), None, "3 is there and has not said");
     cluster.report_end(3, 0, 12);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.isr), (Some(b(3)), &ids(&[3])));
+    assert_eq!((p.leader(), &p.isr), (Some(b(3)), &ids(&[3])));
     assert_eq!(p.unclean.as_ref().unwrap().not_heard, ids(&[1]));
     assert!(p.recovering && !p.elr.contains(&b(1)));
 }
@@ -384,7 +384,7 @@ fn after_an_unclean_election_the_other_replicas_are_not_eligible_any_more() {
     assert_eq!(cluster.partition().elr, ids(&[1, 2]));
     cluster.report_end(3, 0, 4);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.isr, &p.elr, &p.last_known_elr), (Some(b(3)), &ids(&[3]), &ids(&[]), &ids(&[1, 2])));
+    assert_eq!((p.leader(), &p.isr, &p.elr, &p.last_known_elr), (Some(b(3)), &ids(&[3]), &ids(&[]), &ids(&[1, 2])));
     assert_eq!(p.unclean.as_ref().unwrap().not_heard, ids(&[1, 2]));
 }
 
@@ -407,7 +407,7 @@ fn a_log_end_that_was_reported_before_a_restart_does_not_count() {
     cluster.restart_unclean(2);
     cluster.report_end(1, 0, 100);
     cluster.fence(1);
-    assert!(cluster.partition().log_ends.is_empty());
+    assert!(cluster.partition().log_ends().is_empty());
     cluster.restart_unclean(1);
     cluster.report_end(2, 0, 50);
     assert_eq!(cluster.leader(), None);
@@ -502,7 +502,7 @@ fn a_replica_with_lost_storage_is_no_copy() {
     cluster.report_unusable(1, false, true);
     cluster.unfence(1);
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.elr, &p.last_known_elr), (None, &ids(&[2]), &ids(&[1])));
+    assert_eq!((p.leader(), &p.elr, &p.last_known_elr), (None, &ids(&[2]), &ids(&[1])));
     let version = cluster.image.version;
     cluster.report_unusable(1, false, true);
     assert_eq!(cluster.image.version, version, "said once is enough");
@@ -524,7 +524,7 @@ fn a_repeated_report_of_lost_storage_does_not_depose_a_leader_that_was_elected_i
     assert!(cluster.partition().lost_storage(b(leader)).is_some());
     cluster.report_end(leader, 0, 0);
     let elected = cluster.partition().clone();
-    assert_eq!(elected.leader, Some(b(leader)), "nobody else is there, and the policy is to go on");
+    assert_eq!(elected.leader(), Some(b(leader)), "nobody else is there, and the policy is to go on");
     cluster.report_unusable(leader, false, true);
     assert_eq!(*cluster.partition(), elected);
 }
@@ -542,7 +542,7 @@ fn a_missing_data_dir_that_is_back_brings_its_copy_back() {
         cluster.unfence(id);
     }
     let p = cluster.partition();
-    assert_eq!((p.leader, &p.elr, &p.last_known_elr), (None, &ids(&[]), &ids(&[1, 2])));
+    assert_eq!((p.leader(), &p.elr, &p.last_known_elr), (None, &ids(&[]), &ids(&[1, 2])));
     // Broker 2 was in the ISR or ELR to the end, and gets its disk back.
     cluster.fence(2);
     cluster.register(2, None, true).unwrap();

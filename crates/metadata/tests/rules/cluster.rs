@@ -205,7 +205,7 @@ impl Cluster {
     }
 
     pub fn leader(&self) -> Option<u32> {
-        self.partition().leader.map(BrokerId::get)
+        self.partition().leader().map(BrokerId::get)
     }
 
     pub fn proposal(&self, isr: &[u32]) -> AlterPartition {
@@ -220,7 +220,7 @@ impl Cluster {
     }
 
     pub fn propose(&mut self, proposal: AlterPartition) -> Result<AlteredPartition, CommandError> {
-        let broker = self.partition().leader.unwrap();
+        let broker = self.partition().leader().unwrap();
         self.propose_as(broker.get(), proposal)
     }
 

@@ -201,7 +201,7 @@ pub fn command(image: &ClusterImage, step: &Step, incarnation: u128) -> Option<C
         Step::Propose { topic, partition, isr, recovered, stale } => {
             let topic = image.topics.values().nth(topic)?;
             let state = topic.partition(PartitionId::new(partition))?;
-            let leader = state.leader?;
+            let leader = state.leader()?;
             let wanted = |id: &&BrokerId| **id == leader || isr >> (id.get() % 8) & 1 == 1;
             let member = |id: &BrokerId| IsrMember { broker: *id, broker_epoch: epoch(id.get()) };
             let partition_epoch = PartitionEpoch::new(state.partition_epoch.get() - i32::from(stale));
@@ -318,15 +318,15 @@ fn check(image: &ClusterImage) {
     for (tp, p) in image.partitions() {
         let topic = image.topic(tp.topic).unwrap();
         let min = topic.config().min_insync_effective(p.replication_factor());
-        assert_eq!(p.leader.is_some(), !p.isr.is_empty(), "{p:?}");
-        if let Some(leader) = p.leader {
+        assert_eq!(p.leader().is_some(), !p.isr.is_empty(), "{p:?}");
+        if let Some(leader) = p.leader() {
             assert!(p.isr.contains(&leader) && image.is_unfenced(leader), "{p:?}");
         }
         let newcomers = replicas_with(p, |condition| condition.new_since.is_some());
         let has_condition = |id: &BrokerId| p.condition(*id) != ReplicaCondition::default();
         assert!((0..8).map(b).filter(has_condition).all(|id| p.replicas.contains(&id)), "{p:?}");
         assert!(newcomers.iter().all(|id| p.adding.contains(id) && !p.isr.contains(id)), "{p:?}");
-        assert!(p.leader.is_none() || p.log_search.is_none(), "{p:?}");
+        assert!(p.leader().is_none() || p.log_search().is_none(), "{p:?}");
         assert!(p.replicas.ends_with(&p.removing) && !p.original_replicas().is_empty(), "{p:?}");
         assert_eq!(
             p.move_reason.is_unknown(),
@@ -348,8 +348,8 @@ fn check(image: &ClusterImage) {
         assert!(p.isr.len() < min || (p.elr.is_empty() && p.last_known_elr.is_empty()), "{p:?}");
         let copies = p.isr.len() + p.elr.len() + p.last_known_elr.len();
         assert!(copies > 0, "the last copy is forgotten: {p:?}");
-        assert!(p.leader.is_none() || (p.log_ends.is_empty() && !p.unclean_asked), "{p:?}");
-        if let Some(leader) = p.leader {
+        assert!(p.leader().is_none() || (p.log_ends().is_empty() && !p.unclean_asked()), "{p:?}");
+        if let Some(leader) = p.leader() {
             let usable = |id: &BrokerId| image.is_active(*id) && !p.is_unusable(*id);
             assert!(usable(&leader) || !p.isr.iter().any(usable), "a better leader is in sync: {p:?}");
             let should_lead = |id: &BrokerId| image.takes_load(*id) && !p.is_unusable(*id);
@@ -386,7 +386,7 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
     for (tp, old) in before.partitions() {
         let Some(new) = after.partition(tp) else { continue };
         assert!(new.leader_epoch >= old.leader_epoch && new.partition_epoch >= old.partition_epoch);
-        assert!(new.leader == old.leader || new.leader_epoch > old.leader_epoch);
+        assert!(new.leader() == old.leader() || new.leader_epoch > old.leader_epoch);
         assert!(new == old || new.partition_epoch > old.partition_epoch);
         let has_let_go = old.replicas.iter().any(|id| !new.replicas.contains(id));
         assert!(!has_let_go || new.leader_epoch > old.leader_epoch, "{old:?} {new:?}");
@@ -417,7 +417,7 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
         // A replica becomes a copy only by joining the ISR, or by winning a comparison of the logs.
         let candidates: Vec<BrokerId> = old.isr.iter().copied().chain(old.candidates()).collect();
         let has_reported = |id: BrokerId| {
-            old.log_ends.iter().any(|end| end.broker == id)
+            old.log_ends().iter().any(|end| end.broker == id)
                 || matches!(command, Node(NodeCommand::ReportLogEnds { broker, .. }) if *broker == id)
         };
         let was_compared = candidates.iter().filter(|id| has_reported(**id)).count() >= candidates.len().min(2);
@@ -428,13 +428,13 @@ fn check_step(before: &ClusterImage, after: &ClusterImage, command: &Command) {
         }
         assert!(!was_unclean || (new.recovering && new.elr.is_empty()));
         let policy = after.topic(tp.topic).unwrap().config().unclean_election;
-        let was_asked = old.unclean_asked
+        let was_asked = old.unclean_asked()
             || matches!(command, Admin(AdminCommand::ElectLeaders { election: Election::Unclean, .. }));
         let is_timeout = matches!(command, Node(NodeCommand::TimeOutElections { .. }));
         let are_all_back = candidates.iter().all(|id| has_reported(*id) || !new.replicas.contains(id));
         let may_come = was_asked || policy == UncleanElection::Proactive || is_timeout || are_all_back;
         assert!(!was_unclean || may_come, "{old:?} {new:?}");
-        assert!(!new.unclean_asked || was_asked, "nobody has asked for it: {old:?} {new:?}");
+        assert!(!new.unclean_asked() || was_asked, "nobody has asked for it: {old:?} {new:?}");
     }
 }
 

@@ -57,7 +57,7 @@ fn after_a_restore_a_partition_whose_logs_are_not_found_has_no_leader() {
         test.cluster.report_no_log(id);
     }
     let state = test.cluster.partition();
-    assert_eq!((state.leader, &state.replicas, state.unheard_brokers()), (None, &ids(&[1, 2, 3]), &[][..]));
+    assert_eq!((state.leader(), &state.replicas, state.unheard_brokers()), (None, &ids(&[1, 2, 3]), &[][..]));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn an_operator_can_end_the_search_for_logs() {
     test.cluster.run(&AdminCommand::ElectLeaders { election: Election::Unclean, partitions }).unwrap();
     (1..=3).for_each(|id| test.cluster.report_end(id, -1, 0));
     let state = test.cluster.partition();
-    assert_eq!((state.leader, &state.unclean.as_ref().unwrap().not_heard), (Some(b(4)), &ids(&[5])));
+    assert_eq!((state.leader(), &state.unclean.as_ref().unwrap().not_heard), (Some(b(4)), &ids(&[5])));
 }
 
 /// Brokers store the history in a slot of 4 KiB.

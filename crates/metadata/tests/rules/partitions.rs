@@ -345,7 +345,7 @@ fn an_unclean_election_that_an_operator_asks_for_chooses_the_longest_log_whateve
     cluster.report_end(3, 0, 7);
     assert_eq!(cluster.leader(), Some(3));
     let p = cluster.partition();
-    assert!(p.recovering && !p.unclean_asked && p.unclean.as_ref().unwrap().chosen.broker == b(3));
+    assert!(p.recovering && !p.unclean_asked() && p.unclean.as_ref().unwrap().chosen.broker == b(3));
     // The next failure is decided by the topic's policy again.
     cluster.fence(3);
     assert_eq!(cluster.leader(), None);
@@ -474,7 +474,7 @@ fn a_leader_that_is_cut_off_from_its_followers_gives_way_to_one_that_the_others_
         cluster.set_isr(isr);
         leave_cut_leaders(&mut cluster, cut(&[(2, 1), (3, 1)]));
         let p = cluster.partition();
-        assert_eq!((p.leader, &p.isr, &p.elr), (Some(b(2)), &ids(&[2]), &ids(&[1, 3])), "{isr:?}");
+        assert_eq!((p.leader(), &p.isr, &p.elr), (Some(b(2)), &ids(&[2]), &ids(&[1, 3])), "{isr:?}");
         assert_eq!(p.unclean, None);
     }
 }

@@ -58,13 +58,13 @@ fn the_old_replicas_stay_until_all_new_ones_are_in_sync() {
     let moving = cluster.partition();
     assert_eq!((&moving.replicas, &moving.isr), (&ids(&[3, 4, 1, 2]), &ids(&[1, 2])));
     assert_eq!((&moving.adding, &moving.removing), (&ids(&[3, 4]), &ids(&[1, 2])));
-    assert_eq!((moving.leader, moving.leader_epoch), (Some(b(1)), before.leader_epoch), "nothing is interrupted");
+    assert_eq!((moving.leader(), moving.leader_epoch), (Some(b(1)), before.leader_epoch), "nothing is interrupted");
     assert!(!moving.is_under_replicated() && moving.replication_factor() == 2);
     cluster.set_isr(&[1, 2, 3]);
     assert!(cluster.partition().is_moving() && cluster.leader() == Some(1));
     end_move_with(&mut cluster, &[1, 2, 3, 4]);
     let moved = cluster.partition();
-    assert_eq!((&moved.replicas, &moved.isr, moved.leader), (&ids(&[3, 4]), &ids(&[3, 4]), Some(b(3))));
+    assert_eq!((&moved.replicas, &moved.isr, moved.leader()), (&ids(&[3, 4]), &ids(&[3, 4]), Some(b(3))));
     assert_eq!(
         (
             moved.adding.len(),
@@ -118,7 +118,7 @@ fn a_cancelled_move_leaves_the_replicas_from_before() {
     cluster.set_isr(&[1, 2, 3]);
     reassign(&mut cluster, None).unwrap();
     let state = cluster.partition();
-    assert_eq!((&state.replicas, &state.isr, state.leader), (&ids(&[1, 2]), &ids(&[1, 2]), Some(b(1))));
+    assert_eq!((&state.replicas, &state.isr, state.leader()), (&ids(&[1, 2]), &ids(&[1, 2]), Some(b(1))));
     assert!(!state.is_moving());
 }
 
@@ -135,7 +135,7 @@ fn a_new_replica_that_leads_gives_way_when_the_move_is_cancelled() {
     let before = cluster.partition().leader_epoch;
     reassign(&mut cluster, None).unwrap();
     let state = cluster.partition();
-    assert_eq!((&state.replicas, &state.isr, state.leader), (&ids(&[1, 2]), &ids(&[1, 2]), Some(b(1))));
+    assert_eq!((&state.replicas, &state.isr, state.leader()), (&ids(&[1, 2]), &ids(&[1, 2]), Some(b(1))));
     assert!(state.leader_epoch > before);
 }
 
@@ -196,7 +196,7 @@ fn a_move_does_not_wait_for_a_dead_replica_that_stays() {
     assert!(cluster.partition().is_moving() && blockers(&cluster).is_empty());
     end_move_with(&mut cluster, &[1, 2]);
     let state = cluster.partition();
-    assert_eq!((&state.replicas, &state.isr, state.leader), (&ids(&[1, 5, 2]), &ids(&[1, 2]), Some(b(1))));
+    assert_eq!((&state.replicas, &state.isr, state.leader()), (&ids(&[1, 5, 2]), &ids(&[1, 2]), Some(b(1))));
 }
 
 #[test]
@@ -424,10 +424,10 @@ fn an_unclean_election_for_all_partitions_waits_for_the_full_copy_of_a_move() {
     let elect = |partitions| AdminCommand::ElectLeaders { election: Election::Unclean, partitions };
     let nothing = CommandResponse::LeadersElected { partitions: Vec::new() };
     assert_eq!(cluster.run(&elect(BTreeSet::new())), Ok(nothing));
-    assert!(!cluster.partition().unclean_asked);
+    assert!(!cluster.partition().unclean_asked());
     // An operator who names the partition discards the records that only broker 1 has.
     let named = cluster.topic_partition();
     let awaited = CommandResponse::LeadersElected { partitions: vec![(named, ElectionOutcome::Awaited)] };
     assert_eq!(cluster.run(&elect(BTreeSet::from([named]))), Ok(awaited));
-    assert!(cluster.partition().unclean_asked);
+    assert!(cluster.partition().unclean_asked());
 }

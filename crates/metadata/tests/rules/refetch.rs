@@ -15,14 +15,14 @@ fn an_unrepairable_replica_is_not_eligible_once_it_may_replace_its_log() {
         let created_in = cluster.partition().leader_epoch;
         report(&mut cluster, corrupt, Availability::Unrepairable);
         let state = cluster.partition();
-        assert_eq!((state.leader, &state.isr), (Some(b(intact)), &ids(&[intact])));
+        assert_eq!((state.leader(), &state.isr), (Some(b(intact)), &ids(&[intact])));
         assert!(state.predates_replica(b(corrupt), created_in));
         assert!(!state.predates_replica(b(corrupt), state.leader_epoch));
 
         report(&mut cluster, corrupt, Availability::Online);
         cluster.fence(intact);
         let state = cluster.partition();
-        assert_eq!((state.leader, &state.elr, &state.last_known_elr), (None, &ids(&[intact]), &ids(&[])));
+        assert_eq!((state.leader(), &state.elr, &state.last_known_elr), (None, &ids(&[intact]), &ids(&[])));
     }
 }
 
@@ -75,6 +75,6 @@ fn an_unreadable_log_is_neither_elected_nor_replaced_while_the_other_replica_is_
 
     cluster.unfence(1);
     let state = cluster.partition();
-    assert!(state.leader == Some(b(1)) && state.predates_replica(b(2), created_in));
+    assert!(state.leader() == Some(b(1)) && state.predates_replica(b(2), created_in));
     assert_eq!(state.condition(b(2)).availability, Availability::Unopened, "the log is replaced once");
 }

@@ -128,7 +128,7 @@ fn the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twice()
     test.register(2);
     let p = test.cluster.partition();
     assert_eq!(
-        (p.leader, &p.elr, &p.last_known_elr, &replicas_with(p, |condition| condition.possibly_truncated)),
+        (p.leader(), &p.elr, &p.last_known_elr, &replicas_with(p, |condition| condition.possibly_truncated)),
         (None, &ids(&[]), &ids(&[1, 2, 3]), &ids(&[1, 2, 3]))
     );
     assert!(test.cluster.epoch(2) > broker_epoch);
@@ -139,7 +139,7 @@ fn the_log_that_goes_furthest_leads_after_a_restore_and_no_epoch_is_used_twice()
     test.register(3);
     test.cluster.report_end(3, 1, 1_500);
     let p = test.cluster.partition();
-    assert_eq!((p.leader, &p.isr), (Some(b(2)), &ids(&[2])));
+    assert_eq!((p.leader(), &p.isr), (Some(b(2)), &ids(&[2])));
     assert!(p.leader_epoch > led);
     assert_eq!(test.cluster.image.restored_at, [copy.version].into());
 }
@@ -165,7 +165,7 @@ fn a_restore_is_detected_once_and_brokers_that_register_later_change_nothing() {
     let before = test.cluster.partition().clone();
     test.register(3);
     let p = test.cluster.partition();
-    assert_eq!((p.leader, p.leader_epoch, &p.isr), (before.leader, before.leader_epoch, &before.isr));
+    assert_eq!((p.leader(), p.leader_epoch, &p.isr), (before.leader(), before.leader_epoch, &before.isr));
     // The same copy is restored once more. That is detected again, and no number is given out a second time.
     test.show_metadata();
     let led = test.cluster.partition().leader_epoch;
@@ -327,7 +327,7 @@ impl ClusterWithLogs {
         let p = self.test.cluster.partition().clone();
         match *step {
             Step::Write => {
-                if let Some(leader) = p.leader {
+                if let Some(leader) = p.leader() {
                     let end = (p.leader_epoch.get(), self.logs[&leader.get()].1 + 10);
                     self.logs.extend(p.isr.iter().map(|id| (id.get(), end)));
                 }
@@ -340,7 +340,7 @@ impl ClusterWithLogs {
                 }
             }
             Step::Join(id) => {
-                if let Some(leader) = p.leader.filter(|_| self.test.cluster.image.is_active(b(id))) {
+                if let Some(leader) = p.leader().filter(|_| self.test.cluster.image.is_active(b(id))) {
                     self.logs.insert(id, self.logs[&leader.get()]);
                     let others = p.isr.iter().map(|id| id.get()).filter(|other| *other != id);
                     let isr: Vec<u32> = others.chain([id]).collect();
@@ -353,7 +353,7 @@ impl ClusterWithLogs {
         }
         self.test.show_metadata();
         let p = self.test.cluster.partition();
-        if let Some(leader) = p.leader.filter(|_| p.isr.len() >= self.min_insync) {
+        if let Some(leader) = p.leader().filter(|_| p.isr.len() >= self.min_insync) {
             self.committed = self.logs[&leader.get()];
         }
     }

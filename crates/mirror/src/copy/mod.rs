@@ -143,10 +143,10 @@ impl Copier {
         let partitions = &mirror.broker.api.partitions;
         let mut old = std::mem::take(&mut self.cursors);
         let mut progress = mirror.progress.lock();
-        progress.retain(|tp, _| image.partition(*tp).is_some_and(|state| state.leader == Some(partitions.me())));
+        progress.retain(|tp, _| image.partition(*tp).is_some_and(|state| state.leader() == Some(partitions.me())));
         let mut has_new = false;
         for (topic, state) in image.mirror_topics(&mirror.name) {
-            for (tp, led) in topic.iter().filter(|(_, led)| led.leader == Some(partitions.me())) {
+            for (tp, led) in topic.iter().filter(|(_, led)| led.leader() == Some(partitions.me())) {
                 let (Writer::Mirror, Ok(partition)) = (state.writer(led.leader_epoch), partitions.find(tp)) else {
                     continue;
                 };

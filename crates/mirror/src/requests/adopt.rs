@@ -48,7 +48,7 @@ impl MirrorService {
                     .push(format!("topic {name} belongs to mirror {other}: run `highwater mirror delete {other}`"));
             }
             for (tp, state) in topic.iter() {
-                match state.leader {
+                match state.leader() {
                     Some(leader) => led.entry(leader).or_default().push(tp),
                     None => obstacles.push(format!("{}-{} has no leader", topic.name, tp.partition)),
                 }

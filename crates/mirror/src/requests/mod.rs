@@ -259,7 +259,7 @@ impl MirrorService {
         let no_leader = || {
             RequestError::new(ErrorCode::LeaderNotAvailable, format!("{}-{partition} has no leader now", topic.name))
         };
-        let leader = topic.partition(partition).ok_or_else(unknown)?.leader.ok_or_else(no_leader)?;
+        let leader = topic.partition(partition).ok_or_else(unknown)?.leader().ok_or_else(no_leader)?;
         let call = NodeCall::VerifyPartition(TopicPartition::new(topic.id, partition));
         self.broker.call::<Outcome>(leader, name, &call).await.map(Into::into)
     }

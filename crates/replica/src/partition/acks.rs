@@ -212,7 +212,7 @@ mod tests {
         let uncommitted = test.append(tp, Acks::AllIfAvailable, None, batch(&["a"]));
         // Both records are on the leader's disk after this.
         test.append(tp, Acks::Leader, None, batch(&["b"])).await.unwrap();
-        test.change(tp, |state| state.leader = Some(broker(2))).await;
+        test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
         test.partition(tp).retire(false);
         assert_eq!(uncommitted.await.unwrap_err().code(), ErrorCode::Unavailable);
     }

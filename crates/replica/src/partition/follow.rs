@@ -389,7 +389,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_unfinished_copy_begins_again_where_another_leader_has_removed_records() {
         let (mut test, tp) = begin_copy(4).await;
-        test.change(tp, |state| state.leader = Some(broker(3))).await;
+        test.change(tp, |state| state.leadership = Some(broker(3)).into()).await;
         assert_eq!(send(&test, tp, Some("live"), 4), 3);
         assert_eq!([(); 5].map(|()| send(&test, tp, None, 4)), [0, 1, 2, 3, 4]);
         assert_eq!(test.high_watermark(tp), 4);
@@ -409,7 +409,7 @@ mod tests {
             let mut image = test.image.clone();
             let disk = test.shut_down(11).await;
             let mut state = image.partition(tp).unwrap().clone();
-            state.leader = Some(broker(3));
+            state.leadership = Some(broker(3)).into();
             state.leader_epoch = state.leader_epoch.next();
             state.partition_epoch = state.partition_epoch.next();
             image.replay(&Record::PartitionChanged { partition: tp, state }).unwrap();
@@ -426,7 +426,7 @@ mod tests {
         for change in changes {
             let (mut test, tp) = begin_copy(9).await;
             test.change(tp, |state| {
-                state.leader = Some(broker(3));
+                state.leadership = Some(broker(3)).into();
                 state.isr = vec![broker(3)];
                 change(state);
             })
@@ -446,7 +446,7 @@ mod tests {
         for byte in [6, batch(&[&value]).len() as u64 + 6] {
             test.disk.flip_bit(&segment, byte, 0).unwrap();
         }
-        test.change(tp, |state| state.leader = Some(broker(3))).await;
+        test.change(tp, |state| state.leadership = Some(broker(3)).into()).await;
         let (_, fetch) = test.partition(tp).follower_fetch(BrokerEpoch::new(11)).unwrap();
         let response = LeaderResponse {
             position: (&fetch).into(),
@@ -476,7 +476,7 @@ mod tests {
             let leader_epoch = state.leader_epoch.next();
             let not_heard = vec![broker(2)];
             state.unclean = Some(UncleanReport { leader_epoch, chosen, others: vec![], not_heard, timed_out: true });
-            (state.leader, state.isr) = (Some(broker(3)), vec![broker(3)]);
+            (state.leadership, state.isr) = (Some(broker(3)).into(), vec![broker(3)]);
         };
         test.change(tp, elect).await;
         assert_eq!(send(&test, tp, Some("loaded"), 1), 1);
@@ -495,7 +495,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_replica_asks_for_a_new_log_if_its_leader_has_the_only_other_copy() {
         let (mut test, tp) = begin_copy(9).await;
-        test.change(tp, |state| (state.leader, state.isr) = (Some(broker(3)), vec![broker(3)])).await;
+        test.change(tp, |state| (state.leadership, state.isr) = (Some(broker(3)).into(), vec![broker(3)])).await;
         assert_eq!(send(&test, tp, None, 9), 2);
         let reports = test.partitions.replica_reports(&test.partitions.faults());
         assert_eq!(reports[&tp].availability, Availability::Unrepairable);

@@ -171,7 +171,7 @@ mod tests {
         // T15: broker 2 is not in sync.
         test.change(tp, |state| state.isr = vec![broker(ME)]).await;
         assert_eq!(append(epoch).unwrap_err().code(), ErrorCode::NotEnoughReplicas);
-        test.change(tp, |state| state.leader = Some(broker(2))).await;
+        test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
         assert_eq!(append(epoch).unwrap_err().code(), ErrorCode::NotLeader);
         assert_eq!(test.log_end(tp), 0);
     }

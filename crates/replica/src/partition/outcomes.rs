@@ -73,11 +73,11 @@ mod tests {
         let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
         let _waiting = test.append(tp, Acks::All, None, batch(&["a"]));
         eventually(|| test.log_end(tp) == 1).await;
-        test.change(tp, |state| state.leader = Some(broker(2))).await;
+        test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
         let first = test.partition(tp).lock().waiting.outcome_deadline().unwrap();
         // The broker leads again for a moment, so short that no tick of the partition comes in between.
-        test.change(tp, |state| state.leader = Some(broker(ME))).await;
-        test.change(tp, |state| state.leader = Some(broker(2))).await;
+        test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
+        test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
         let second = test.partition(tp).lock().waiting.outcome_deadline().unwrap();
         assert!(second > first);
     }

@@ -91,7 +91,7 @@ mod tests {
         let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
         test.append(tp, Acks::Leader, None, batch(&["a"])).await.unwrap();
         test.acknowledge(tp, 2, 1);
-        test.change(tp, |state| state.leader = Some(broker(2))).await;
+        test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
         let partition = test.partition(tp);
         let (_, fetch) = partition.follower_fetch(BrokerEpoch::new(11)).unwrap();
         let response = LeaderResponse {

@@ -228,7 +228,7 @@ mod tests {
             history: Default::default(),
         };
         test.replay(Record::BackupChanged { change, catalog: None });
-        test.change(tp, |state| state.leader = Some(broker(ME))).await;
+        test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
         let partition = test.partition(tp);
         let from = FetchFrom {
             partition: tp,

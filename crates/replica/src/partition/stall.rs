@@ -103,7 +103,7 @@ mod tests {
         test.disk.set_open_files_max(test.disk.open_files() + 1);
         assert!(test.append(tp, Acks::Leader, None, batch(&[&"x".repeat(100_000)])).await.is_err());
         assert!(test.partition(tp).unusable_because().unwrap().contains("no free file descriptors"));
-        test.change(tp, |state| (state.leader, state.isr) = (None, Vec::new())).await;
+        test.change(tp, |state| (state.leadership, state.isr) = (None.into(), Vec::new())).await;
         assert_eq!(test.partition(tp).unusable_because(), None);
     }
 }

@@ -175,7 +175,7 @@ mod tests {
         assert!(matches!(test.partitions.find(last), Err(PartitionError::NoLeader { .. })));
 
         let mut state = test.image.partition(old).unwrap().clone();
-        (state.leader, state.leader_epoch) = (Some(broker(ME)), state.leader_epoch.next());
+        (state.leadership, state.leader_epoch) = (Some(broker(ME)).into(), state.leader_epoch.next());
         state.partition_epoch = state.partition_epoch.next();
         test.replay(Record::PartitionChanged { partition: old, state });
         apply_in_a_hurry(&test).await;
@@ -194,7 +194,7 @@ mod tests {
         let all: Vec<_> = (0..LOGS as u32).map(|index| partition_of(topic, index)).collect();
         for &partition in &all {
             let mut state = test.image.partition(partition).unwrap().clone();
-            (state.leader, state.leader_epoch) = (Some(broker(ME)), state.leader_epoch.next());
+            (state.leadership, state.leader_epoch) = (Some(broker(ME)).into(), state.leader_epoch.next());
             state.partition_epoch = state.partition_epoch.next();
             test.replay(Record::PartitionChanged { partition, state });
         }

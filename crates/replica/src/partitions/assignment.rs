@@ -31,7 +31,7 @@ pub(super) fn assignment(
         internal: is_internal_topic(topic.name.as_str()),
         alive,
         // The metadata has the log start offset of a tiered partition.
-        compared_start: state.compared_start.filter(|_| tier.is_none()),
+        compared_start: state.compared_start().filter(|_| tier.is_none()),
         tier,
         snapshot_end: image.source_snapshot(tp).map(|snapshot| snapshot.end),
         may_have_lost_tier: image.may_have_lost_tiers() && !is_internal_topic(topic.name.as_str()),
@@ -49,7 +49,7 @@ fn partition_view(state: &PartitionState) -> PartitionView {
         unusable: state.unusable_replicas(),
         missing: state.missing_replicas(),
         possibly_diverged: state.possibly_diverged_replicas(),
-        leader: state.leader,
+        leader: state.leader(),
         leader_epoch: state.leader_epoch,
         partition_epoch: state.partition_epoch,
         recovering: state.recovering,

@@ -86,7 +86,7 @@ impl Partitions {
         let me = self.context.me;
         let Some(state) = image.partition(tp) else { return false };
         let Some(origin) = self.read_local(tp, LocalReplica::origin) else { return false };
-        if state.leader.is_none_or(|leader| leader == me) {
+        if state.leader().is_none_or(|leader| leader == me) {
             return false;
         }
         let is_outdated = state.predates_replica(me, origin.leader_epoch)
@@ -277,7 +277,7 @@ mod tests {
         }
         test.acknowledge(tp, 2, 1);
         let crash = |state: &mut PartitionState| {
-            state.leader = None;
+            state.leadership = None.into();
             state.last_known_elr = std::mem::take(&mut state.isr);
         };
         test.change(tp, crash).await;
@@ -308,7 +308,7 @@ mod tests {
                 let not_heard = vec![broker(ME)];
                 state.unclean =
                     Some(UncleanReport { leader_epoch, chosen, others: Vec::new(), not_heard, timed_out: true });
-                state.leader = Some(broker(2));
+                state.leadership = Some(broker(2)).into();
                 state.isr = vec![broker(2)];
                 state.last_known_elr = vec![broker(ME)];
                 state.update_condition(broker(ME), |condition| condition.may_diverge = true);

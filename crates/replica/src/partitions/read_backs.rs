@@ -53,7 +53,7 @@ impl ReadBacks {
 fn leader_to_read(log: &RetiredLog, image: &ClusterImage, epoch: LeaderEpoch) -> Option<BrokerId> {
     let state = image.partition(log.partition).filter(|state| state.leader_epoch == epoch)?;
     let is_due = log.fate(image, None) == Fate::AskLeader && log.needs_read_back(state) && !state.has_unusable_leader();
-    state.leader.filter(|_| is_due)
+    state.leader().filter(|_| is_due)
 }
 
 impl Partitions {

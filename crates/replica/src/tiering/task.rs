@@ -91,7 +91,7 @@ pub(crate) async fn run(replicas: Replicas, tiering: Arc<Tiering>, scrub_bytes_p
         let image = replicas.partitions.image();
         let all = replicas.partitions.all();
         for topic in image.tiers.topics.keys().filter_map(|id| image.topic(*id)) {
-            for (tp, _) in topic.iter().filter(|(_, state)| state.leader == Some(replicas.partitions.me())) {
+            for (tp, _) in topic.iter().filter(|(_, state)| state.leader() == Some(replicas.partitions.me())) {
                 let Some(partition) = all.get(&tp).filter(|_| !running.contains_key(&tp)) else { continue };
                 let Some(handle) = TierHandle::new(partition) else { continue };
                 let task = TierTask {

@@ -168,7 +168,7 @@ impl Tiered {
     async fn step_down(&mut self) {
         let change = |state: &mut PartitionState| {
             let replicas = vec![broker(2), broker(ME)];
-            (state.leader, state.isr, state.replicas) = (Some(broker(2)), replicas.clone(), replicas);
+            (state.leadership, state.isr, state.replicas) = (Some(broker(2)).into(), replicas.clone(), replicas);
         };
         self.replicas.change(self.partition().tp(), change).await;
     }

@@ -45,7 +45,7 @@ impl Metadata {
             unusable: state.unusable_replicas(),
             missing: state.missing_replicas(),
             possibly_diverged: state.possibly_diverged_replicas(),
-            leader: state.leader,
+            leader: state.leader(),
             leader_epoch: state.leader_epoch,
             partition_epoch: state.partition_epoch,
             recovering: state.recovering,

@@ -102,7 +102,7 @@ impl Broker {
         let Some(log) = &self.dir.log else { return false };
         let state = metadata.state();
         let follows = matches!(self.role(), Role::Follower(role) if role.view().leader_epoch == state.leader_epoch);
-        state.leader.is_some_and(|leader| leader != self.id)
+        state.leader().is_some_and(|leader| leader != self.id)
             && (state.predates_replica(self.id, log.created_in_epoch)
                 || (!follows && state.outranks_elected_log(self.id, log.created_in_epoch, log.extent())))
     }

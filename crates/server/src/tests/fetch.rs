@@ -136,7 +136,7 @@ async fn a_long_poll_with_too_few_records_ends_when_leadership_moves() {
     asked.min_bytes = 10_000;
     consumer.send(asked).await;
     consumer.expect_no_response().await;
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
     assert_eq!(error_code(&consumer.next_response().await.partitions[0].error), ErrorCode::NotLeader);
 }
 
@@ -147,7 +147,7 @@ async fn a_long_poll_ends_when_leadership_moves_and_names_the_new_leader() {
     let mut consumer = test.consumer().await;
     consumer.send(fetch_request(1, LONG, &[(tp, 0)])).await;
     consumer.expect_no_response().await;
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
     let response = consumer.next_response().await;
     assert_eq!(error_code(&response.partitions[0].error), ErrorCode::NotLeader);
     assert_eq!(response.partitions[0].error.clone().unwrap().leader.unwrap().node_id, 2);
@@ -279,8 +279,8 @@ async fn a_consumer_of_truncated_records_is_told_where_the_logs_diverge() {
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     test.produce_to(tp, Acks::Leader, batch(&["a", "b"])).await;
     // Leader epoch 1 was broker 2's, and this log has no records of it. Epoch 2 begins at offset 2.
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     test.produce_to(tp, Acks::Leader, batch(&["c"])).await;
     test.acknowledge(tp, 2, 3);
     let mut consumer = test.consumer().await;

@@ -66,16 +66,16 @@ async fn change_partition(test: &mut TestBroker, random: &dyn Entropy, tp: Topic
         }
         // The log start moves immediately. Only the response waits for the followers.
         6 if leads => drop(futures::FutureExt::now_or_never(partition.delete_records(None))),
-        0..=6 if state.leader == Some(broker(2)) => {
+        0..=6 if state.leader() == Some(broker(2)) => {
             let response = leader_response(test, tp, |response| response.high_watermark = Offset::new(end));
             partition.on_leader_response(&response, &[], &[]).unwrap();
         }
         7 | 8 if state.isr.len() == 2 => {
             let leader = pick(random, &[Some(broker(ME)), Some(broker(ME)), Some(broker(2)), None]);
-            test.change(tp, |state| state.leader = leader).await;
+            test.change(tp, |state| state.leadership = leader.into()).await;
         }
         7..=10 => {
-            let alone = state.leader.filter(|_| state.isr.len() == 2).map(|leader| vec![leader]);
+            let alone = state.leader().filter(|_| state.isr.len() == 2).map(|leader| vec![leader]);
             test.change(tp, |state| state.isr = alone.unwrap_or_else(|| vec![broker(ME), broker(2)])).await;
         }
         _ => {}

@@ -93,7 +93,7 @@ async fn a_long_poll_at_a_follower_ends_when_the_high_watermark_or_the_leader_ep
     asked.partitions[0].leader_epoch = 0;
     consumer.send(asked).await;
     consumer.expect_no_response().await;
-    test.change(tp, |state| state.leader = Some(broker(3))).await;
+    test.change(tp, |state| state.leadership = Some(broker(3)).into()).await;
     let response = consumer.next_response().await;
     assert_eq!(error_code(&response.partitions[0].error), ErrorCode::FencedLeaderEpoch);
 }
@@ -126,7 +126,7 @@ async fn a_follower_tells_a_consumer_that_its_records_were_truncated() {
     asked.partitions[0].last_fetched_epoch = 1;
     let result = fetch_one(&test, asked.clone()).await.unwrap();
     assert_eq!(error_code(&result.error), ErrorCode::UnknownLeaderEpoch, "the follower does not know epoch 1 yet");
-    test.change(tp, |state| state.leader = Some(broker(3))).await;
+    test.change(tp, |state| state.leadership = Some(broker(3)).into()).await;
     replicate(&test, tp, 2, &["c"], 3);
     let result = fetch_one(&test, asked).await.unwrap();
     assert_eq!(error_code(&result.error), ErrorCode::LogTruncated);
@@ -229,8 +229,8 @@ async fn a_followers_records_leave_the_page_cache_unless_consumers_read_them_the
     replicate(&test, tp, 1, &["b"], 2);
     eventually(|| durable(&test, 2)).await;
     assert_eq!(test.disk.eviction_count(), evictions, "a consumer reads from this replica, so its records stay cached");
-    test.change(tp, |state| state.leader = Some(broker(3))).await;
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = Some(broker(3)).into()).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     let producer = test.producer().await;
     producer.send(produce_request(1, v1::Acks::Leader, &[(tp, batch(&["c"]))])).await;
     eventually(|| durable(&test, 3)).await;

@@ -168,15 +168,15 @@ async fn a_log_comes_back_if_it_is_asked_to_stay_in_the_last_step_of_its_move() 
 #[tokio::test]
 async fn a_log_that_is_newer_than_the_metadata_is_not_deleted_while_it_moves() {
     let (mut test, tp) = start(&[ME]).await;
-    test.change(tp, |state| state.leader = None).await;
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = None.into()).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     assert_eq!(test.produce_to(tp, Acks::All, batch(&["a"])).await.error, None);
     let image = test.image.clone();
     begin_last_step(&test, tp, other_dir(&test, tp)).await;
     test.change(tp, |state| {
         state.replicas = vec![broker(2)];
         state.isr = vec![broker(2)];
-        state.leader = Some(broker(2));
+        state.leadership = Some(broker(2)).into();
         state.leader_epoch = LeaderEpoch::FIRST;
     })
     .await;

@@ -29,7 +29,7 @@ fn has_directory(test: &TestBroker, tp: TopicPartition) -> bool {
 fn move_away(state: &mut PartitionState) {
     state.replicas = vec![broker(2)];
     state.isr = vec![broker(2)];
-    state.leader = Some(broker(2));
+    state.leadership = Some(broker(2)).into();
 }
 
 /// Moves the partition away and begins to move it back, in one step.
@@ -298,7 +298,7 @@ async fn a_new_replica_syncs_what_it_copies_whatever_the_durability() {
 }
 
 fn lose_leader(state: &mut PartitionState) {
-    state.leader = None;
+    state.leadership = None.into();
     state.isr.clear();
 }
 
@@ -357,7 +357,7 @@ async fn the_last_copy_is_opened_again_if_its_partition_comes_back_without_a_lea
     })
     .await;
     assert_eq!(test.log_end(tp), 1);
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
     wait_until_reopened(&test, tp).await;
     assert_eq!(test.log_end(tp), 0, "another log has won");
 }
@@ -372,7 +372,7 @@ async fn a_broker_tells_the_search_for_logs_what_it_has_although_it_is_not_a_rep
     for tp in [tp, other] {
         test.change(tp, |state| {
             lose_leader(state);
-            state.log_search = Some(LogSearch { unheard: vec![broker(ME)] });
+            state.open_election().log_search = Some(LogSearch { unheard: vec![broker(ME)] });
         })
         .await;
     }

@@ -35,8 +35,8 @@ async fn offsets_are_found_by_position_and_by_time() {
     let none = list_offset(&test, tp, At::TimestampMs(9_000)).await;
     assert_eq!((none.error, none.offset), (None, -1));
 
-    test.change(tp, |state| state.leader = None).await;
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = None.into()).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     let end = list_offset(&test, tp, At::Latest(true)).await;
     assert_eq!((end.leader_epoch > 0, end.preceding_leader_epoch), (true, Some(0)));
     assert_eq!(list_offset(&test, tp, At::Earliest(true)).await.preceding_leader_epoch, None);
@@ -48,8 +48,8 @@ async fn a_new_leader_never_reports_a_smaller_end_than_clients_may_have_seen() {
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     test.produce_to(tp, Acks::Leader, batch(&["a", "b"])).await;
     // Broker 2 leads, and may have committed both records. This broker leads again, and still has high watermark 0.
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     assert_eq!(error_code(&list_offset(&test, tp, At::Latest(true)).await.error), ErrorCode::OffsetNotAvailable);
     assert_eq!(error_code(&list_offset(&test, tp, At::TimestampMs(500)).await.error), ErrorCode::OffsetNotAvailable);
     assert_eq!(error_code(&list_offset(&test, tp, At::MaxTimestamp(true)).await.error), ErrorCode::OffsetNotAvailable);
@@ -68,8 +68,8 @@ async fn the_end_offset_of_a_leader_epoch_can_be_looked_up() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     test.produce_to(tp, Acks::Leader, batch(&["a", "b"])).await;
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     test.produce_to(tp, Acks::Leader, batch(&["c"])).await;
     let asked = |leader_epoch| v1::EpochOfPartition {
         topic_id: topic_id_bytes(tp.topic),
@@ -88,8 +88,8 @@ async fn a_consumer_keeps_its_position_after_a_deleted_epoch_and_resets_after_a_
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     test.produce_to(tp, Acks::All, batch(&["a", "b"])).await;
-    test.change(tp, |state| state.leader = None).await;
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = None.into()).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     test.produce_to(tp, Acks::All, batch(&["c"])).await;
     let partition = test.partition(tp);
     partition.delete_records(Some(Offset::new(2))).await.unwrap();

@@ -338,8 +338,8 @@ async fn a_broker_that_does_not_lead_names_the_leader_and_its_address() {
 async fn requests_in_an_older_or_newer_leader_epoch_are_rejected() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     for (epoch, code) in [(1, ErrorCode::FencedLeaderEpoch), (3, ErrorCode::UnknownLeaderEpoch)] {
         let mut asked = produce_request(1, Acks::Leader, &[(tp, batch(&["a"]))]);
         asked.partitions[0].leader_epoch = epoch;

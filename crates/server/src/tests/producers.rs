@@ -57,7 +57,7 @@ async fn a_follower_describes_the_producers_in_its_own_log_only_if_any_replica_m
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
     test.produce_to(tp, Acks::Leader, idempotent(0, 0, &["a"])).await;
-    test.change(tp, |state| state.leader = Some(BrokerId::new(2))).await;
+    test.change(tp, |state| state.leadership = Some(BrokerId::new(2)).into()).await;
     assert_eq!(test.partition(tp).producers().unwrap_err().code(), ErrorCode::NotLeader);
     let known = test.partition(tp).producers_of_replica().unwrap();
     assert_eq!(known.iter().map(|producer| producer.producer_id.get()).collect::<Vec<_>>(), [7]);
@@ -112,7 +112,7 @@ async fn duplicates_are_recognized_after_a_change_of_leaders_and_after_a_restart
         assert_eq!(producer.next_response().await.partitions[0].base_offset, offset);
     }
     for leader in [2, ME] {
-        test.change(tp, |state| state.leader = Some(BrokerId::new(leader))).await;
+        test.change(tp, |state| state.leadership = Some(BrokerId::new(leader)).into()).await;
     }
     // The restart may lose the high watermark, so that the records of epoch 0 have to be committed again.
     test.change(tp, |state| state.abandoned_epochs = Some(state.first_epoch.next()..state.leader_epoch)).await;
@@ -167,9 +167,9 @@ async fn a_new_producer_s_later_batches_are_rejected_until_its_first_one_comes_a
         let numbered = |n: i32| producer_batch((producer, 0), first + n, &["x"], false);
         // In the second round, the later batches come for the second time.
         for _ in 0..2 {
-            test.change(tp, |state| state.leader = None).await;
+            test.change(tp, |state| state.leadership = None.into()).await;
             assert_eq!(rejection(&test, tp, numbered(0)).await, ErrorCode::LeaderNotAvailable);
-            test.change(tp, |state| state.leader = Some(BrokerId::new(ME))).await;
+            test.change(tp, |state| state.leadership = Some(BrokerId::new(ME)).into()).await;
             for n in 1..3 {
                 assert_eq!(rejection(&test, tp, numbered(n)).await, ErrorCode::SequenceUnconfirmed);
             }
@@ -189,9 +189,9 @@ async fn batches_behind_a_rejected_one_are_retriable_and_not_out_of_order() {
     produce(&test, tp, idempotent(0, 0, &["a"])).await;
     for (epoch, first) in [(0, 1), (1, 0)] {
         let numbered = |n: i32| idempotent(epoch, first + n, &["x"]);
-        test.change(tp, |state| state.leader = None).await;
+        test.change(tp, |state| state.leadership = None.into()).await;
         assert_eq!(rejection(&test, tp, numbered(0)).await, ErrorCode::LeaderNotAvailable);
-        test.change(tp, |state| state.leader = Some(BrokerId::new(ME))).await;
+        test.change(tp, |state| state.leadership = Some(BrokerId::new(ME)).into()).await;
         for n in 1..3 {
             assert_eq!(rejection(&test, tp, numbered(n)).await, ErrorCode::SequenceUnconfirmed);
         }
@@ -212,8 +212,10 @@ async fn batches_behind_one_that_the_former_leader_has_rejected_are_retriable() 
     let numbered = |sequence| idempotent(0, sequence, &["x"]);
     produce(&test, tp, numbered(0)).await;
     for leader in [2, ME] {
-        test.change(tp, |state| (state.leader, state.isr) = (Some(BrokerId::new(leader)), vec![BrokerId::new(leader)]))
-            .await;
+        test.change(tp, |state| {
+            (state.leadership, state.isr) = (Some(BrokerId::new(leader)).into(), vec![BrokerId::new(leader)])
+        })
+        .await;
     }
     for missing in [1, 3] {
         assert_eq!(rejection(&test, tp, numbered(missing + 1)).await, ErrorCode::SequenceUnconfirmed);
@@ -230,9 +232,9 @@ async fn no_batch_waits_for_a_rejected_one_that_has_turned_out_to_be_out_of_orde
     let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
     let numbered = |sequence| idempotent(0, sequence, &["x"]);
     produce(&test, tp, numbered(0)).await;
-    test.change(tp, |state| state.leader = None).await;
+    test.change(tp, |state| state.leadership = None.into()).await;
     assert_eq!(rejection(&test, tp, numbered(5)).await, ErrorCode::LeaderNotAvailable);
-    test.change(tp, |state| state.leader = Some(BrokerId::new(ME))).await;
+    test.change(tp, |state| state.leadership = Some(BrokerId::new(ME)).into()).await;
     assert_eq!(rejection(&test, tp, numbered(6)).await, ErrorCode::SequenceUnconfirmed);
     for sequence in [5, 6] {
         assert_eq!(rejection(&test, tp, numbered(sequence)).await, ErrorCode::OutOfOrderSequence);

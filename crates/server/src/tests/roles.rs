@@ -18,7 +18,7 @@ async fn after_losing_leadership_new_writes_are_rejected_and_waiting_ones_have_a
     let mut producer = test.producer().await;
     producer.send(produce_request(1, Acks::All, &[(tp, batch(&["a"]))])).await;
     eventually(|| test.log_end(tp) == 1).await;
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
     producer.send(produce_request(2, Acks::All, &[(tp, batch(&["b"]))])).await;
     let response = producer.next_response().await;
     assert_eq!((response.request_id, error_code(&response.partitions[0].error)), (2, ErrorCode::NotLeader));
@@ -36,13 +36,13 @@ async fn records_that_the_next_leader_commits_are_acknowledged_by_the_previous_o
     producer.send(produce_request(1, Acks::All, &[(tp, batch(&["a"]))])).await;
     producer.send(produce_request(2, Acks::All, &[(tp, batch(&["b"]))])).await;
     eventually(|| test.log_end(tp) == 2).await;
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
     let response = leader_response(&test, tp, |response| response.high_watermark = Offset::new(1));
     test.partition(tp).on_leader_response(&response, &[], &[]).unwrap();
     let acknowledged = producer.next_response().await;
     assert_eq!((acknowledged.request_id, acknowledged.partitions[0].error.clone()), (1, None));
     // When this broker leads again, it can commit the second record itself.
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     test.acknowledge(tp, 2, 2);
     assert_eq!(test.high_watermark(tp), 1, "a log that ends in epoch 1 could still win an election");
     test.accept_inherited_epoch().await;
@@ -57,7 +57,7 @@ async fn truncated_records_are_never_acknowledged() {
     let mut producer = test.producer().await;
     producer.send(produce_request(1, Acks::All, &[(tp, batch(&["a"]))])).await;
     eventually(|| test.log_end(tp) == 1).await;
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
     let response = leader_response(&test, tp, |response| {
         response.diverging = Some(EpochEnd { epoch: LeaderEpoch::new(0), end: Offset::ZERO });
     });
@@ -76,7 +76,7 @@ async fn truncated_records_are_never_acknowledged() {
 async fn writes_to_a_partition_without_a_leader_are_rejected_and_can_be_retried() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[]).await, 0);
-    test.change(tp, |state| state.leader = None).await;
+    test.change(tp, |state| state.leadership = None.into()).await;
     let result = test.produce_to(tp, Acks::All, batch(&["a"])).await;
     assert_eq!(error_code(&result.error), ErrorCode::LeaderNotAvailable);
     assert!(result.error.unwrap().retriable);
@@ -129,7 +129,7 @@ async fn a_partition_announces_which_leader_it_follows() {
     let tp = partition_of(test.create_topic(1, &[2, ME], &[]).await, 0);
     let change = soon(test.following.recv()).await.unwrap();
     assert_eq!((change.partition.tp(), change.leader), (tp, Some(broker(2))));
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     assert_eq!(soon(test.following.recv()).await.unwrap().leader, None);
     assert!(test.partition(tp).is_leader());
 }
@@ -185,7 +185,7 @@ async fn a_follower_acknowledges_records_on_its_disk_and_has_them_when_it_leads(
     .await;
     let (leader, fetch) = partition.follower_fetch(BrokerEpoch::new(11)).unwrap();
     assert_eq!((leader, fetch.fetch_offset, fetch.durable_offset), (broker(2), Offset::new(2), Offset::new(2)));
-    test.change(tp, |state| (state.leader, state.isr) = (Some(broker(ME)), vec![broker(ME)])).await;
+    test.change(tp, |state| (state.leadership, state.isr) = (Some(broker(ME)).into(), vec![broker(ME)])).await;
     eventually(|| test.high_watermark(tp) == 2).await;
     assert_eq!(test.read(tp, 0).await.len(), 2);
 }
@@ -196,7 +196,7 @@ async fn a_follower_truncates_where_the_logs_diverge_before_it_adopts_the_high_w
     let tp = partition_of(test.create_topic(1, &[ME, 2], &[("min.insync.replicas", "1")]).await, 0);
     test.produce_to(tp, Acks::Leader, batch(&["a"])).await;
     test.produce_to(tp, Acks::Leader, batch(&["only here"])).await;
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
     let partition = test.partition(tp);
     let response = leader_response(&test, tp, |response| {
         response.diverging = Some(EpochEnd { epoch: LeaderEpoch::new(0), end: Offset::new(1) });
@@ -225,10 +225,10 @@ async fn fetches_of_followers_advance_the_high_watermark_and_subscribers_are_not
     test.acknowledge(tp, 2, 1);
     assert_eq!(session.take_changes(), [(tp, PartitionChange::POSITIONS)]);
     assert_eq!(partition.replica_positions(LeaderEpoch::FIRST), Some((Offset::new(1), Offset::ZERO)));
-    test.change(tp, |state| state.leader = Some(broker(2))).await;
+    test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
     assert!(session.take_changes().iter().any(|(_, change)| change.has(PartitionChange::ROLE)));
     partition.unsubscribe(&subscription);
-    test.change(tp, |state| state.leader = Some(broker(ME))).await;
+    test.change(tp, |state| state.leadership = Some(broker(ME)).into()).await;
     assert!(session.take_changes().is_empty());
 }
 

@@ -84,14 +84,14 @@ async fn a_replica_on_a_full_disk_is_reported_as_unusable_if_another_replica_can
 
     // The broker is a follower now. It does not come back as long as its disk is full, whoever is in sync.
     test.change(shared, |state| {
-        state.leader = Some(broker(2));
+        state.leadership = Some(broker(2)).into();
         state.isr = vec![broker(2)];
         state.elr = vec![broker(ME), broker(3)];
         state.update_condition(broker(ME), |condition| condition.availability = Availability::Unusable);
     })
     .await;
     assert_eq!(test.partitions.unusable(), [shared].into());
-    test.change(shared, |state| (state.leader, state.isr) = (None, vec![])).await;
+    test.change(shared, |state| (state.leadership, state.isr) = (None.into(), vec![])).await;
     assert!(
         test.partitions.unusable().is_empty(),
         "if nobody leads, this broker should lead, because it can still serve reads"
@@ -105,7 +105,8 @@ async fn an_election_does_not_make_a_replica_on_a_full_disk_usable_again() {
     test.disk.set_capacity(test.disk.used_bytes());
     eventually(|| !test.partitions.unusable().is_empty()).await;
     for leader in [ME, 2, ME] {
-        test.change(tp, |state| (state.leader, state.isr) = (Some(broker(leader)), vec![broker(leader)])).await;
+        test.change(tp, |state| (state.leadership, state.isr) = (Some(broker(leader)).into(), vec![broker(leader)]))
+            .await;
         assert_eq!(test.partitions.unusable(), [tp].into(), "broker {leader} leads");
     }
 }
@@ -316,7 +317,7 @@ async fn lost_replicas_return_although_the_broker_lacks_the_file_descriptors_to_
     served_since(&mut image);
     for tp in (0..40).map(|index| partition_of(topic, index)) {
         let mut state = image.partition(tp).unwrap().clone();
-        (state.leader, state.isr, state.last_known_elr) = (None, Vec::new(), vec![broker(ME)]);
+        (state.leadership, state.isr, state.last_known_elr) = (None.into(), Vec::new(), vec![broker(ME)]);
         state.update_condition(broker(ME), |condition| condition.lost = Some(lost_after(served_epoch)));
         image.replay(&Record::PartitionChanged { partition: tp, state }).unwrap();
     }
@@ -386,7 +387,7 @@ async fn a_returned_copy_is_used_instead_of_the_one_that_was_begun_in_its_place(
 fn eligible_behind_another(test: &TestBroker, tp: TopicPartition) -> ClusterImage {
     let mut image = test.image.clone();
     let mut state = image.partition(tp).unwrap().clone();
-    state.leader = Some(broker(2));
+    state.leadership = Some(broker(2)).into();
     state.isr = vec![broker(2)];
     state.elr = vec![broker(ME)];
     state.leader_epoch = state.leader_epoch.next();
@@ -588,7 +589,7 @@ async fn a_replica_whose_disk_does_not_respond_steps_back_where_the_others_suffi
     // Another broker leads now. When the ISR shrinks to one, this replica is no longer reported as unusable: a slow
     // replica is better than none.
     test.change(shared, |state| {
-        state.leader = Some(broker(2));
+        state.leadership = Some(broker(2)).into();
         state.isr = vec![broker(2), broker(3)];
         state.update_condition(broker(ME), |condition| condition.availability = Availability::Unusable);
     })

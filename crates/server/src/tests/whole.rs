@@ -117,7 +117,7 @@ impl Node {
 }
 
 fn leader(fake: &Fake, tp: TopicPartition) -> Option<u32> {
-    fake.image().partition(tp).unwrap().leader.map(BrokerId::get)
+    fake.image().partition(tp).unwrap().leader().map(BrokerId::get)
 }
 
 #[tokio::test]

@@ -151,8 +151,8 @@ impl Script<'_> {
         let mut roles = vec![self.stage.brokers.clone()];
         if let Some(state) = self.focus_state() {
             let outside_isr = state.replicas.iter().copied().filter(|id| !state.isr.contains(id)).collect();
-            let followers = state.isr.iter().copied().filter(|id| state.leader != Some(*id)).collect();
-            let leader = Vec::from_iter(state.leader);
+            let followers = state.isr.iter().copied().filter(|id| state.leader() != Some(*id)).collect();
+            let leader = Vec::from_iter(state.leader());
             roles.extend([leader.clone(), leader, followers, outside_isr]);
             roles.extend([&state.elr, &state.adding, &state.removing].map(Vec::clone));
         }

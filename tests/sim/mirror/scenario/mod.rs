@@ -326,7 +326,8 @@ impl Scenario {
             }
             let image = source.image();
             let mut partitions = image.topic_by_name(ORDERS).ok_or("the topic is gone")?.iter();
-            Ok(partitions.all(|(_, state)| state.leader.is_some_and(|leader| broker_host(leader.get()) == left_behind)))
+            Ok(partitions
+                .all(|(_, state)| state.leader().is_some_and(|leader| broker_host(leader.get()) == left_behind)))
         })
         .await?;
         self.faults.end(&others);

@@ -108,7 +108,7 @@ impl TestCoordinator {
     async fn change_leader(&mut self, leader: u32) {
         let tp = self.tp;
         let change = |state: &mut PartitionState| {
-            state.leader = Some(BrokerId::new(leader));
+            state.leadership = Some(BrokerId::new(leader)).into();
             // No controller responds to proposals here, and a leader needs this to commit its inherited log.
             state.abandoned_epochs = Some(state.leader_epoch..state.leader_epoch.next());
         };
@@ -361,7 +361,7 @@ async fn a_shard_that_writes_when_it_is_loaded_waits_until_it_can_append() {
             test.broker.disk.set_capacity(test.broker.disk.used_bytes());
         }
         let lead = |state: &mut PartitionState| {
-            state.leader = Some(BrokerId::new(1));
+            state.leadership = Some(BrokerId::new(1)).into();
             state.isr.retain(|id| is_disk_full || id.get() == 1);
         };
         test.broker.change(tp, lead).await;

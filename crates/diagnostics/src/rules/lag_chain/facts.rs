@@ -152,7 +152,7 @@ impl<'a> GroupFacts<'a> {
     }
 
     fn leader(&self, partition: &GroupPartition) -> Fact<'a> {
-        let leader = self.report.image.partition(partition.partition).and_then(|state| state.leader);
+        let leader = self.report.image.partition(partition.partition).and_then(|state| state.leader());
         match leader.zip(partition.end) {
             Some((leader, end)) => (Yes, format!("broker {leader}, high watermark {end}")),
             None => (No(Break::NoLeader), "offline".to_owned()),

@@ -41,7 +41,7 @@ fn complete_move(cluster: &mut Cluster, partition: TopicPartition, target: Vec<B
             inherited_epoch: None,
         };
         // The end of a move can begin a new leader epoch, which is reported as an error.
-        let result = cluster.propose_as(state.leader.unwrap().get(), proposal);
+        let result = cluster.propose_as(state.leader().unwrap().get(), proposal);
         assert!(!cluster.image.partition(partition).unwrap().is_moving(), "{result:?}");
     }
 }

@@ -8,7 +8,7 @@ fn carry_out(image: &mut ClusterImage, planned: &PlannedMove, now: TimestampMs) 
     let state = &mut topic.partitions[planned.partition.partition.get() as usize];
     state.replicas.clone_from(&planned.to);
     state.isr.clone_from(&planned.to);
-    state.leader = planned.to.first().copied();
+    state.leadership = planned.to.first().copied().into();
     if planned.copies_records() {
         state.moved_at = Some(now);
     }
@@ -17,7 +17,7 @@ fn carry_out(image: &mut ClusterImage, planned: &PlannedMove, now: TimestampMs) 
 /// States the traffic of all brokers. `megabytes` gives that of each partition.
 fn traffic_of(image: &ClusterImage, megabytes: impl Fn(TopicPartition) -> u64) -> ClusterTraffic {
     let state = |broker: &BrokerId| {
-        let led = image.partitions().filter(|(_, state)| state.leader == Some(*broker));
+        let led = image.partitions().filter(|(_, state)| state.leader() == Some(*broker));
         (*broker, BrokerTraffic::new(led.map(|(id, _)| (id, megabytes(id) * 1_000_000))))
     };
     image.brokers.keys().map(state).collect()

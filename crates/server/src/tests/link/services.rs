@@ -438,7 +438,7 @@ async fn elect_leaders_responds_for_each_partition_and_waits_for_an_unclean_elec
     let me = link.broker();
     let broker_epoch = fake.image().broker(broker).unwrap().broker_epoch;
     let state = fake.image().partition(tp).unwrap().clone();
-    assert_eq!(state.leader, Some(broker));
+    assert_eq!(state.leader(), Some(broker));
     let proposal = highwater_metadata::AlterPartition {
         partition: tp,
         leader_epoch: state.leader_epoch,
@@ -449,17 +449,17 @@ async fn elect_leaders_responds_for_each_partition_and_waits_for_an_unclean_elec
     };
     fake.run(&NodeCommand::AlterPartitions { broker, broker_epoch, partitions: vec![proposal] }).unwrap();
     fake.run(&NodeCommand::FenceBroker { broker, broker_epoch, reason: None }).unwrap();
-    assert_eq!(fake.image().partition(tp).unwrap().leader, None);
+    assert_eq!(fake.image().partition(tp).unwrap().leader(), None);
     caught_up(&fake, &link).await;
     let report = async {
-        let image = image_where(&link, |image| image.partition(tp).is_some_and(|state| state.unclean_asked)).await;
+        let image = image_where(&link, |image| image.partition(tp).is_some_and(|state| state.unclean_asked())).await;
         let last_epoch = highwater_types::LeaderEpoch::FIRST;
         let end = highwater_metadata::PartitionLogEnd::new(tp, last_epoch, Offset::ZERO..Offset::new(3), Offset::ZERO);
         link.report_log_ends([end.read_in(image.partition(tp).unwrap().leader_epoch)]);
     };
     let (elected, ()) = tokio::join!(within(elect(true, 0, 30_000)), report);
     assert_eq!(elected.unwrap().into_inner().partitions[0].outcome(), ElectionOutcome::Elected);
-    assert_eq!(link.image().partition(tp).unwrap().leader, Some(me));
+    assert_eq!(link.image().partition(tp).unwrap().leader(), Some(me));
 }
 
 #[tokio::test]

@@ -280,7 +280,7 @@ async fn a_shutdown_waits_until_leadership_has_moved() {
     let tp = fake.create_topic("t", &[1, 2], &[]);
     let image = caught_up(&fake, &link).await;
     let state = image.partition(tp).unwrap();
-    assert_eq!(state.leader, Some(BrokerId::new(1)));
+    assert_eq!(state.leader(), Some(BrokerId::new(1)));
     within(link.alter_partition(proposal(&image, tp, &[1]))).await.unwrap();
     let stopping = tokio::spawn({
         let link = link.clone();
@@ -294,7 +294,7 @@ async fn a_shutdown_waits_until_leadership_has_moved() {
     let error = within(link.alter_partition(join)).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::FencedLeaderEpoch, "taken, and leadership is gone");
     within(stopping).await.unwrap();
-    assert_eq!(fake.image().partition(tp).unwrap().leader, Some(BrokerId::new(2)));
+    assert_eq!(fake.image().partition(tp).unwrap().leader(), Some(BrokerId::new(2)));
 }
 
 #[tokio::test]
@@ -308,7 +308,7 @@ async fn corruption_and_log_ends_are_reported_until_the_metadata_shows_them() {
     );
     let one = BrokerId::new(1);
     let image = image_where(&link, |image| image.partition(tp).unwrap().unusable_replicas() == [one]).await;
-    assert_eq!(image.partition(tp).unwrap().leader, Some(BrokerId::new(2)));
+    assert_eq!(image.partition(tp).unwrap().leader(), Some(BrokerId::new(2)));
     link.set_replicas([].into());
     image_where(&link, |image| image.partition(tp).unwrap().unusable_replicas().is_empty()).await;
 
@@ -327,7 +327,7 @@ async fn corruption_and_log_ends_are_reported_until_the_metadata_shows_them() {
     let leader_epoch = image.partition(awaited).unwrap().leader_epoch;
     let end = PartitionLogEnd::new(awaited, last_epoch, start..log_end_offset, high_watermark);
     link.report_log_ends([end.read_in(leader_epoch)]);
-    let image = image_where(&link, |image| image.partition(awaited).unwrap().leader == Some(one)).await;
+    let image = image_where(&link, |image| image.partition(awaited).unwrap().leader() == Some(one)).await;
     let report = image.partition(awaited).unwrap().unclean.clone().unwrap();
     assert_eq!((report.chosen.log_start_offset, report.chosen.high_watermark), (start, high_watermark));
     assert_eq!((report.chosen.log_end_offset, report.not_heard), (log_end_offset, vec![two]));

@@ -204,10 +204,10 @@ impl Cluster {
         let state = {
             let image = self.image.lock();
             let mut state = image.partition(tp).unwrap().clone();
-            let leader = state.leader;
+            let leader = state.leader();
             change(&mut state);
             state.partition_epoch = state.partition_epoch.next();
-            if state.leader != leader {
+            if state.leader() != leader {
                 state.leader_epoch = state.leader_epoch.next();
             }
             state

@@ -99,7 +99,7 @@ async fn a_follower_that_was_away_while_its_peers_compacted_ends_with_the_same_t
             expected.insert(Bytes::from("k0"), Bytes::from(n.to_string()));
         }
         // Broker 3 must have the same table as leader.
-        cluster.change(tp, |state| state.leader = Some(BrokerId::new(3))).await;
+        cluster.change(tp, |state| state.leadership = Some(BrokerId::new(3)).into()).await;
         cluster.commit(3, tp, keyed("last", Some("x"))).await;
         expected.insert(Bytes::from("last"), Bytes::from("x"));
         eventually(|| [1, 2].iter().all(|id| cluster.log_end(*id, tp) == cluster.log_end(3, tp))).await;

@@ -76,7 +76,7 @@ async fn a_deposed_leader_truncates_uncommitted_records_and_copies_the_new_leade
     cluster.withhold_metadata(1);
     cluster
         .change(tp, |state| {
-            state.leader = Some(BrokerId::new(2));
+            state.leadership = Some(BrokerId::new(2)).into();
             state.isr = vec![BrokerId::new(2)];
         })
         .await;
@@ -103,7 +103,7 @@ async fn all_replicas_have_the_same_log_after_many_failovers() {
         (1..=3).for_each(|id| cluster.withhold_metadata(id));
         cluster
             .change(tp, |state| {
-                state.leader = Some(BrokerId::new(leader));
+                state.leadership = Some(BrokerId::new(leader)).into();
                 state.isr = (1..=3).map(BrokerId::new).collect();
             })
             .await;
@@ -126,9 +126,9 @@ async fn a_leader_that_wrote_nothing_accepts_records_of_older_epochs_from_the_ne
     cluster.converged(tp).await;
     // Broker 2 leads in epoch 1 while broker 1 still appends in epoch 0. Then broker 1 leads again.
     cluster.withhold_metadata(1);
-    cluster.change(tp, |state| state.leader = Some(BrokerId::new(2))).await;
+    cluster.change(tp, |state| state.leadership = Some(BrokerId::new(2)).into()).await;
     let _ = cluster.append(1, tp, Acks::None, batch(&["b", "c"]));
-    cluster.change(tp, |state| state.leader = Some(BrokerId::new(1))).await;
+    cluster.change(tp, |state| state.leadership = Some(BrokerId::new(1)).into()).await;
     cluster.deliver_metadata(1).await;
     cluster.converged(tp).await;
     assert_eq!(cluster.log_end(2, tp), 3);

@@ -43,7 +43,7 @@ async fn leave_to(cluster: &Cluster, tp: TopicPartition, successor: u32) {
     let successor = BrokerId::new(successor);
     cluster
         .change(tp, |state| {
-            (state.replicas, state.isr, state.leader) = (vec![successor], vec![successor], Some(successor))
+            (state.replicas, state.isr, state.leadership) = (vec![successor], vec![successor], Some(successor).into())
         })
         .await;
 }

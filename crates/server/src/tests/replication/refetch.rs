@@ -31,7 +31,7 @@ async fn compacted_differently(replicas: &[u32], leader: u32) -> (Cluster, Topic
     compacted(&cluster, &[1], tp, 1).await;
     eventually(|| replicas.iter().all(|id| cluster.high_watermark(*id, tp) == 3)).await;
     assert_eq!(table(&cluster, 2, tp).await.1, 3);
-    cluster.change(tp, |state| state.leader = Some(BrokerId::new(leader))).await;
+    cluster.change(tp, |state| state.leadership = Some(BrokerId::new(leader)).into()).await;
     (cluster, tp)
 }
 
@@ -117,7 +117,7 @@ async fn a_refetch_outlasts_a_crash_and_a_change_of_the_leader() {
             eventually(|| has_old_log(&cluster, 2)).await;
         }
         let disk = cluster.kill(2).await;
-        cluster.change(tp, |state| state.leader = Some(BrokerId::new(3))).await;
+        cluster.change(tp, |state| state.leadership = Some(BrokerId::new(3)).into()).await;
         cluster.deliver_metadata(1).await;
         cluster.start_node(2, disk, never_compacts).await;
         await_repair(&cluster, tp).await;

@@ -182,7 +182,7 @@ async fn an_open_fetch_is_rejected_when_the_leader_epoch_ends() {
     let mut follower = Follower::connect(&cluster).await;
     follower.send(0, tps.iter().map(|tp| entry(*tp, 0, 0, true)).collect()).await;
     follower.silent().await;
-    cluster.change(tps[0], |state| state.leader = Some(BrokerId::new(2))).await;
+    cluster.change(tps[0], |state| state.leadership = Some(BrokerId::new(2)).into()).await;
     let result = follower.next_response().await;
     assert_eq!(result.error.as_ref().unwrap().error_code(), ErrorCode::NotLeader);
     assert_eq!(result.partition, 0);

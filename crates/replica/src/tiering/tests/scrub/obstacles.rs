@@ -10,7 +10,7 @@ impl Tiered {
     }
 
     fn leader(&self) -> Option<BrokerId> {
-        self.replicas.image.partition(self.partition().tp()).unwrap().leader
+        self.replicas.image.partition(self.partition().tp()).unwrap().leader()
     }
 
     /// Adds the brokers 2 and 3 to the ISR, with logs that start at `starts` and end with the leader's.
