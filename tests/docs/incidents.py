@@ -50,7 +50,7 @@ def wait_until_healthy(machines):
 
 def elect_an_old_snapshot(machines):
     """All brokers crash. Broker 1 returns alone, with a snapshot that has 10 of 20 records, and leads after a wait."""
-    machines.boot()
+    machines.boot("unclean.leader.election=balanced")
     machines.copy(machines.data(1), machines.scratch / "snapshot")
     machines.write()
     end_brokers(machines, 3, 2, 1)

@@ -7,8 +7,8 @@
 //! has every committed record unless its disk is at fault. With one bad disk, the better of two logs is complete.
 //!
 //! **Example**: brokers 3, 2 and 1 crash in turn, with logs that end at offset 60. The candidates are 1 and 2. Broker 1
-//! returns first, from a snapshot that ends at 30. It waits for broker 2, which wins. If broker 2 stays away, broker 1
-//! is elected after a timeout. That election is unclean, and broker 2 keeps its log when it returns.
+//! returns first, from a snapshot that ends at 30. It waits for broker 2, which wins. With the policy `balanced`,
+//! broker 1 is elected after a timeout instead. That election is unclean, and broker 2 keeps its log when it returns.
 //!
 //! [`Situation::verdict`] is the table that says when to elect, and [`Comparison::best_log`] says whom.
 
@@ -17,8 +17,9 @@ mod table;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, Durability, LeaderEpoch, Offset, TopicConfig, UncleanElection};
 
+use crate::leadership::ReplicaLogEnd;
 use crate::local_log::LogExtent;
-use crate::partition_state::{PartitionState, ReplicaLogEnd, UncleanReport};
+use crate::partition_state::{PartitionState, UncleanReport};
 use crate::replica_condition::Availability;
 use table::{Evidence, Reported, Situation, Verdict};
 
@@ -41,28 +42,32 @@ impl Comparison<'_> {
     /// Returns whether the replicas have to report their log ends. Otherwise only a verified replica can be elected.
     pub(crate) fn needs_log_ends(&self) -> bool {
         let are_all_verified = self.state.last_known_elr.is_empty() && !self.state.elr.is_empty();
-        !are_all_verified || self.state.unclean_asked || self.config.unclean_election == UncleanElection::Proactive
+        !are_all_verified || self.state.unclean_asked() || self.config.unclean_election == UncleanElection::Proactive
     }
 
     /// Returns whether a replica is elected if no other one reports in time.
     pub(crate) fn awaits_timeout(&self) -> bool {
-        self.situation().is_some_and(|situation| situation.verdict() == Verdict::ElectAfterTimeout)
+        self.situation().is_some_and(|situation| matches!(situation.verdict(), Verdict::ElectAfterTimeout { .. }))
     }
 
     /// Returns `None` while the election waits.
     pub(crate) fn elect(&self, is_timeout_over: bool) -> Option<Elected> {
+        let wait = || {
+            reach::mark(Mark::UncleanElectionWaits);
+            None
+        };
         let timed_out = match self.situation()?.verdict() {
-            Verdict::ElectCleanly => return Some(Elected::Clean(self.best_log(true)?.broker)),
-            Verdict::ElectUncleanly => false,
-            Verdict::ElectAfterTimeout if is_timeout_over => true,
-            Verdict::ElectAfterTimeout | Verdict::Wait => {
-                reach::mark(Mark::UncleanElectionWaits);
-                return None;
+            Verdict::ElectAfterTimeout { .. } if !is_timeout_over => return wait(),
+            Verdict::Wait => return wait(),
+            Verdict::ElectCleanly | Verdict::ElectAfterTimeout { is_clean: true } => {
+                return Some(Elected::Clean(self.best_log(true)?.broker));
             }
+            Verdict::ElectUncleanly => false,
+            Verdict::ElectAfterTimeout { is_clean: false } => true,
         };
         let state = self.state;
         let chosen = self.best_log(false)?;
-        let others = state.log_ends.iter().copied().filter(|end| end.broker != chosen.broker).collect();
+        let others = state.log_ends().iter().copied().filter(|end| end.broker != chosen.broker).collect();
         let awaited = state.candidates().chain(state.unheard_brokers().iter().copied());
         let not_heard = awaited.filter(|b| self.log_end(*b).is_none() || self.is_passed_over(*b)).collect();
         reach::mark_if(state.candidates().all(|broker| state.lost_storage(broker).is_some()), Mark::EveryLogGone);
@@ -74,7 +79,7 @@ impl Comparison<'_> {
     fn situation(&self) -> Option<Situation> {
         let state = self.state;
         let best = self.best_evidence()?;
-        let mut asked = state.replicas.iter().chain(state.unheard_brokers().iter().filter(|_| !state.unclean_asked));
+        let mut asked = state.replicas.iter().chain(state.unheard_brokers().iter().filter(|_| !state.unclean_asked()));
         let is_report_due = asked.any(|b| (self.active)(*b) && !state.is_unopened(*b) && self.log_end(*b).is_none());
         Some(Situation { policy: self.policy(), best, reported: self.reported(), is_report_due })
     }
@@ -85,7 +90,7 @@ impl Comparison<'_> {
         let state = self.state;
         let can_serve = self.log_ends().any(|end| !state.is_unusable(end.broker) && !state.is_expendable(end.broker));
         match self.config.unclean_election {
-            _ if state.unclean_asked => UncleanElection::Proactive,
+            _ if state.unclean_asked() => UncleanElection::Proactive,
             UncleanElection::Proactive if !can_serve => UncleanElection::Balanced,
             configured => configured,
         }
@@ -99,7 +104,7 @@ impl Comparison<'_> {
         let state = self.state;
         let condition = state.condition(broker);
         // After a restore of the metadata, a log that is gone may have moved to a broker that nobody remembers.
-        let is_elsewhere = condition.lost.is_some_and(|lost| !lost.is_gone() || state.log_search.is_some());
+        let is_elsewhere = condition.lost.is_some_and(|lost| !lost.is_gone() || state.log_search().is_some());
         if !state.is_candidate(broker) || is_elsewhere {
             Evidence::Absent
         } else if !state.seems_intact(broker) {
@@ -121,7 +126,7 @@ impl Comparison<'_> {
             let quorum = self.config.min_insync_effective(state.replication_factor()).max(2);
             return if count < quorum { Reported::Few } else { Reported::Quorum };
         }
-        let has_all_disks = state.missing_replicas().is_empty() || state.log_search.is_some();
+        let has_all_disks = state.missing_replicas().is_empty() || state.log_search().is_some();
         let has_all_brokers = state.replicas.iter().all(|b| self.log_end(*b).is_some() || state.is_expendable(*b));
         if has_all_disks && has_all_brokers { Reported::AllLogs } else { Reported::AllCandidates }
     }
@@ -185,7 +190,7 @@ impl Comparison<'_> {
     }
 
     fn log_end(&self, broker: BrokerId) -> Option<ReplicaLogEnd> {
-        let end = self.state.log_ends.iter().find(|end| end.broker == broker)?;
+        let end = self.state.log_ends().iter().find(|end| end.broker == broker)?;
         ((self.active)(broker) && !self.state.is_unopened(broker)).then_some(*end)
     }
 }
@@ -216,7 +221,7 @@ impl PartitionState {
     /// A log with records that the last unclean election may have discarded can be from a snapshot. It still competes
     /// by its epoch and end, because a leader may have got those records from a bucket.
     fn trusted_log_ends(&self) -> impl Iterator<Item = &ReplicaLogEnd> {
-        self.log_ends.iter().filter(|end| {
+        self.log_ends().iter().filter(|end| {
             let epoch = end.last_epoch;
             let log = LogExtent { latest_epoch: epoch, last_record_epoch: epoch, end: Some(end.log_end_offset) };
             self.has_current_history(end.broker) && !self.may_have_discarded(log)
@@ -229,13 +234,13 @@ impl PartitionState {
     /// records were all deleted still counts, because it has no epoch to compete with.
     fn reported_high_watermark(&self) -> Offset {
         let proofs =
-            self.trusted_log_ends().filter(|end| self.log_search.is_none() || end.last_epoch == LeaderEpoch::NONE);
+            self.trusted_log_ends().filter(|end| self.log_search().is_none() || end.last_epoch == LeaderEpoch::NONE);
         proofs.map(|end| end.high_watermark).max().unwrap_or(Offset::ZERO)
     }
 
     /// Returns the highest reported log start offset, if it is in the log of `winner` and above that log's start.
     pub(crate) fn later_log_start(&self, winner: BrokerId) -> Option<Offset> {
-        let own = self.log_ends.iter().find(|end| end.broker == winner).filter(|_| self.log_search.is_none())?;
+        let own = self.log_ends().iter().find(|end| end.broker == winner).filter(|_| self.log_search().is_none())?;
         let start = self.trusted_log_ends().map(|end| end.log_start_offset).max()?;
         (own.log_start_offset < start && start <= own.log_end_offset).then_some(start)
     }
@@ -243,10 +248,10 @@ impl PartitionState {
     /// Stores a report. Each unverified log that ends before the high watermark of another one is possibly truncated
     /// from now on.
     pub(crate) fn add_log_end(&mut self, end: ReplicaLogEnd) {
-        self.log_ends.retain(|known| known.broker != end.broker);
-        self.log_ends.push(end);
+        self.retain_log_ends(|broker| broker != end.broker);
+        self.open_election().log_ends.push(end);
         let committed = self.reported_high_watermark();
-        for end in self.log_ends.clone() {
+        for end in self.log_ends().to_vec() {
             // The log on an empty mount point says nothing about the one that may return.
             let is_unverified = self.last_known_elr.contains(&end.broker) && self.lost_storage(end.broker).is_none();
             if end.log_end_offset < committed && is_unverified {

@@ -115,8 +115,9 @@ settings! {
         /// Grace period in which a broker can reconnect after its connection closes, before it is fenced.
         fence_grace_ms: u32 = 100;
 
-        /// After a crash of all replicas, how long a partition waits for another replica to compare logs with. Then the
-        /// best available log is elected uncleanly, which loses records if that log is incomplete.
+        /// After a crash of all replicas, how long a partition with `unclean.leader.election=balanced` waits for
+        /// another replica to compare logs with. Then the best available log is elected uncleanly, which loses records
+        /// if that log is incomplete. With `none`, a partition waits without a timeout.
         replica_wait_ms: u64 = 60_000;
 
         /// Default number of partitions of a new topic.

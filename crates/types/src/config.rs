@@ -35,8 +35,8 @@ pub enum Durability {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum UncleanElection {
-    /// The partition stays offline until a replica returns that has had every committed record. The election is still
-    /// unclean if no comparison of the logs proves that one of them is complete.
+    /// The partition stays offline while a replica is away that may have the only complete log. An election is unclean
+    /// only if all such replicas are back, and no log is known to be complete.
     #[default]
     None,
     /// An unclean election takes place once every last-known eligible replica has had the chance to return. The

@@ -36,8 +36,8 @@ impl DiskWatch {
             .record_at(self.now, Event::Destroyed { partition, from, by_power_loss: loss.by_power_loss });
     }
 
-    /// Returns whether the election of the partition needs a broker that never returns. It does not if nothing is known
-    /// against another candidate, because that one is elected after the timeout.
+    /// Returns whether the election of the partition needs a broker that never returns. It does not if the policy allows
+    /// a timeout and nothing is known against another candidate, because that one is elected then.
     pub fn waits_for_gone_broker(&self, partition: TopicPartition) -> bool {
         let Some(state) = self.image.partition(partition) else { return false };
         let is_gone = |id: BrokerId| self.brokers[&id].was_registered && !self.brokers[&id].switch.is_used();
@@ -45,8 +45,9 @@ impl DiskWatch {
         if self.partitions.get(&partition).is_some_and(|watched| watched.restored_after.is_some()) {
             return self.brokers.keys().copied().any(is_gone);
         }
-        state.candidates().any(is_gone)
-            && state.candidates().all(|id| is_gone(id) || state.condition(id) != ReplicaCondition::default())
+        let has_timeout = self.topic(partition).config().unclean_election != UncleanElection::None;
+        let can_win = |id| has_timeout && !is_gone(id) && state.condition(id) == ReplicaCondition::default();
+        state.candidates().any(is_gone) && !state.candidates().any(can_win)
     }
 
     /// Notes that the partition has had `state` up to now. The replica's availability can only end an excuse, so a

@@ -6,7 +6,7 @@
 
 use highwater_metadata::PartitionState;
 use highwater_testkit::oracle::Excuse;
-use highwater_types::{BrokerId, TopicPartition};
+use highwater_types::{BrokerId, TopicPartition, UncleanElection};
 
 use super::DiskWatch;
 
@@ -40,13 +40,19 @@ impl DiskWatch {
         promised_copies >= 2 && has_other_copy && !has_bad_replica
     }
 
-    /// Leaves the model if the election that has led to `state` has stopped waiting for a replica, and its winner may
-    /// lack records. Call this before the ledger learns of the election.
+    /// Leaves the model if the election that has led to `state` has stopped waiting for a replica, as the topic's
+    /// policy allows, and its winner may lack records. Call this before the ledger learns of the election.
     pub(super) fn note_timeout(&self, partition: TopicPartition, state: &PartitionState) {
         let Some((report, watched)) = state.unclean.as_ref().zip(self.partitions.get(&partition)) else { return };
         let winner = report.chosen.broker;
         let is_new = report.leader_epoch == state.leader_epoch && !watched.ledger.isr().contains(&winner);
-        if is_new && report.timed_out && !report.not_heard.is_empty() && watched.ledger.may_lack_records(winner) {
+        let is_allowed = self.topic(partition).config().unclean_election != UncleanElection::None;
+        if is_new
+            && is_allowed
+            && report.timed_out
+            && !report.not_heard.is_empty()
+            && watched.ledger.may_lack_records(winner)
+        {
             self.leave_model(&format!("a timeout has elected broker {winner}, whose log may lack records"));
         }
     }

@@ -341,7 +341,7 @@ impl ActiveTerm {
         tracing::warn!(
             partitions = partitions.len(), %first,
             "replicas have not reported their logs within controller.replica_wait_ms: electing the best available \
-             logs uncleanly, which may lose records"
+             logs, as far as the topics' unclean.leader.election allows"
         );
         self.propose(NodeCommand::TimeOutElections { partitions });
     }

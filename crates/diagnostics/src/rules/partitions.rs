@@ -173,10 +173,14 @@ fn awaits_comparison(scan: &Scan<'_>, affected: &AffectedTopic<'_, '_>, timed: &
         brokers(&causes.brokers())
     );
     let mut advice = causes.advice(false);
+    let elect = commands::elect_unclean_leaders(&affected.topic.name);
     if affected.partitions.iter().any(|partition| timed.contains(&partition.id_with_topic())) {
         why += " After `controller.replica_wait_ms`, the best available log is elected uncleanly. If a better one \
                 returns later, it is quarantined, and its additional records are missing from the topic.";
-        advice += &format!(" To discard them now, run `{}`.", commands::elect_unclean_leaders(&affected.topic.name));
+        advice += &format!(" To discard them now, run `{elect}`.");
+    } else {
+        why += " The wait has no timeout, so that no acknowledged record is lost.";
+        advice += &format!(" If those logs are gone for good, run `{elect}`: records that only they had are lost.");
     }
     let problem = format!("{} {} offline", affected.number(), affected.pick("is", "are"));
     Finding { why, advice, cause: Some(causes.shared()), ..affected.finding(PARTITIONS_UNAVAILABLE, &problem, &causes) }

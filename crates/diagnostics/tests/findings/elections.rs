@@ -48,13 +48,19 @@ fn after_election(election: UncleanReport, at: TimestampMs) -> Fixture {
 fn an_election_after_a_crash_names_the_broker_that_it_waits_for() {
     let mut fixture = Fixture::new(3, &[("logs", &[&[1, 2]])]);
     let partition = &mut fixture.topic("logs").partitions[0];
-    (partition.leader, partition.isr, partition.last_known_elr) = (None, Vec::new(), vec![b(1), b(2)]);
-    fixture.assert_says("waits for brokers 1 and 2 to compare logs. Check the log");
+    (partition.leadership, partition.isr, partition.last_known_elr) = (None.into(), Vec::new(), vec![b(1), b(2)]);
+    fixture.assert_says("waits for brokers 1 and 2 to compare logs.");
     let facts = facts(&fixture.report, &Subject::Topic(name("logs"))).join(" ");
     assert!(facts.contains("brokers 1 and 2 wait to compare logs after a crash"), "{facts}");
 
     fixture.fence(2, FenceCause::ConnectionClosed, ago(30));
-    fixture.topic("logs").partitions[0].log_ends = vec![log_end(1, 100)];
+    fixture.topic("logs").partitions[0].open_election().log_ends = vec![log_end(1, 100)];
+    fixture.assert_says(
+        "So the election waits for broker 2 to compare logs. The wait has no timeout, so that no acknowledged record \
+         is lost. Start broker 2 again. If those logs are gone for good, run `highwater topic elect-leaders logs \
+         --unclean`: records that only they had are lost.",
+    );
+    fixture.topic("logs").configs.insert("unclean.leader.election".to_owned(), "balanced".to_owned());
     fixture.assert_finds(
         "partitions_unavailable: `logs`: its only partition is offline. After a crash, one replica can't prove that it \
          has all records. So the election waits for broker 2 to compare logs. After `controller.replica_wait_ms`, the \
@@ -68,8 +74,8 @@ fn an_election_after_a_crash_names_the_broker_that_it_waits_for() {
 fn an_election_names_a_broker_that_has_reported_its_log_and_can_not_use_it() {
     let mut fixture = Fixture::new(3, &[("logs", &[&[1, 2]])]);
     let partition = &mut fixture.topic("logs").partitions[0];
-    (partition.leader, partition.isr, partition.last_known_elr) = (None, Vec::new(), vec![b(1), b(2)]);
-    partition.log_ends = vec![log_end(1, 60), log_end(2, 50)];
+    (partition.leadership, partition.isr, partition.last_known_elr) = (None.into(), Vec::new(), vec![b(1), b(2)]);
+    partition.open_election().log_ends = vec![log_end(1, 60), log_end(2, 50)];
     partition.update_condition(b(1), |condition| condition.availability = Availability::Unusable);
     fixture.assert_says("waits for broker 1 to compare logs.");
 }

@@ -30,8 +30,10 @@ pub(super) enum Reported {
 pub(super) enum Verdict {
     ElectCleanly,
     ElectUncleanly,
-    /// An unclean election is held unless the situation changes in time.
-    ElectAfterTimeout,
+    /// An election is held unless the situation changes in time.
+    ElectAfterTimeout {
+        is_clean: bool,
+    },
     /// A broker or a disk has to return, or an operator has to ask for an unclean election.
     Wait,
 }
@@ -57,14 +59,17 @@ impl Situation {
             (Intact, Quorum | AllCandidates | AllLogs, _) => Verdict::ElectCleanly,
             (_, _, Proactive) => Verdict::ElectUncleanly,
             // A candidate is away. It matters only if the reported logs have lost records.
-            (Intact | Unsynced, Few | Quorum, _) => Verdict::ElectAfterTimeout,
-            (Suspect | Absent, Few | Quorum, _) => Verdict::Wait,
+            (Intact | Unsynced, Few | Quorum, Balanced) => Verdict::ElectAfterTimeout { is_clean: false },
+            (_, Few | Quorum, _) => Verdict::Wait,
             // All candidates are back, and each may have lost records.
             (Unsynced, _, _) | (_, _, Balanced) | (Suspect, AllLogs, None) => Verdict::ElectUncleanly,
-            (Suspect, AllCandidates, None) => Verdict::ElectAfterTimeout,
-            (Absent, _, None) => Verdict::Wait,
+            (Suspect, AllCandidates, None) | (Absent, _, None) => Verdict::Wait,
         };
-        if self.is_report_due && verdict != Verdict::Wait { Verdict::ElectAfterTimeout } else { verdict }
+        if self.is_report_due && verdict != Verdict::Wait {
+            Verdict::ElectAfterTimeout { is_clean: verdict == Verdict::ElectCleanly }
+        } else {
+            verdict
+        }
     }
 }
 
@@ -73,14 +78,16 @@ mod tests {
     use super::*;
 
     /// Returns a row for each kind of evidence, with a group of letters for each policy: `none`, `balanced` and
-    /// `proactive`. A group has the verdicts from [`Reported::Few`] to [`Reported::AllLogs`].
+    /// `proactive`. A group has the verdicts from [`Reported::Few`] to [`Reported::AllLogs`]. A small letter is
+    /// an election after the timeout.
     fn verdicts(is_report_due: bool) -> [String; 4] {
         let policies = [UncleanElection::None, UncleanElection::Balanced, UncleanElection::Proactive];
         let reports = [Reported::Few, Reported::Quorum, Reported::AllCandidates, Reported::AllLogs];
         let letter = |best, policy, reported| match (Situation { policy, best, reported, is_report_due }).verdict() {
             Verdict::ElectCleanly => "C",
             Verdict::ElectUncleanly => "U",
-            Verdict::ElectAfterTimeout => "T",
+            Verdict::ElectAfterTimeout { is_clean: true } => "c",
+            Verdict::ElectAfterTimeout { is_clean: false } => "u",
             Verdict::Wait => "-",
         };
         [Evidence::Intact, Evidence::Unsynced, Evidence::Suspect, Evidence::Absent]
@@ -89,7 +96,7 @@ mod tests {
 
     #[test]
     fn each_situation_has_its_verdict() {
-        assert_eq!(verdicts(false), ["TCCC TCCC UCCC", "TTUU TTUU UUUU", "--TU --UU UUUU", "---- --UU UUUU"]);
-        assert_eq!(verdicts(true), ["TTTT TTTT TTTT", "TTTT TTTT TTTT", "--TT --TT TTTT", "---- --TT TTTT"]);
+        assert_eq!(verdicts(false), ["-CCC uCCC UCCC", "--UU uuUU UUUU", "---U --UU UUUU", "---- --UU UUUU"]);
+        assert_eq!(verdicts(true), ["-ccc uccc uccc", "--uu uuuu uuuu", "---u --uu uuuu", "---- --uu uuuu"]);
     }
 }

@@ -5,14 +5,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use highwater_metadata::*;
 use highwater_types::*;
 
-use self::Outcome::{AfterTimeout, Clean, Unclean, Waits};
+use self::Outcome::{AfterTimeout, Clean, CleanAfterTimeout, Unclean, Waits};
 use crate::cluster::{Cluster, b, ids};
 
 const REPLICATED: (&str, &str) = ("durability", "replicated");
+const BALANCED: (&str, &str) = ("unclean.leader.election", "balanced");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Clean,
+    CleanAfterTimeout,
     Unclean,
     AfterTimeout,
     Waits,
@@ -26,6 +28,7 @@ fn outcome(cluster: &mut Cluster) -> Outcome {
         (Some(_), Some(_), None) => Clean,
         (Some(_), Some(_), Some(false)) => Unclean,
         (None, Some(_), Some(true)) => AfterTimeout,
+        (None, Some(_), None) => CleanAfterTimeout,
         (None, None, None) => Waits,
         other => panic!("{other:?}"),
     }
@@ -56,7 +59,7 @@ fn outcomes(policy: &str, durability: &str, restart: fn(&mut Cluster, u32)) -> [
 #[test]
 fn intact_logs_are_elected_cleanly_once_a_quorum_has_reported() {
     let with = |policy| outcomes(policy, "sync", Cluster::restart_unclean);
-    assert_eq!(with("none"), [AfterTimeout, Clean, Clean, Clean]);
+    assert_eq!(with("none"), [Waits, Clean, Clean, Clean]);
     assert_eq!(with("balanced"), [AfterTimeout, Clean, Clean, Clean]);
     assert_eq!(with("proactive"), [Unclean, Clean, Clean, Clean]);
 }
@@ -64,7 +67,7 @@ fn intact_logs_are_elected_cleanly_once_a_quorum_has_reported() {
 #[test]
 fn unsynced_logs_are_elected_uncleanly_without_an_operator() {
     let with = |policy| outcomes(policy, "replicated", Cluster::restart_unclean);
-    assert_eq!(with("none"), [AfterTimeout, AfterTimeout, Unclean, Unclean]);
+    assert_eq!(with("none"), [Waits, Waits, Unclean, Unclean]);
     assert_eq!(with("balanced"), [AfterTimeout, AfterTimeout, Unclean, Unclean]);
     assert_eq!(with("proactive"), [Unclean; 4]);
 }
@@ -72,7 +75,7 @@ fn unsynced_logs_are_elected_uncleanly_without_an_operator() {
 #[test]
 fn truncated_and_removed_logs_wait_for_all_candidates() {
     for restart in [Cluster::restart_truncated, Cluster::restart_lost] {
-        assert_eq!(outcomes("none", "sync", restart), [Waits, Waits, AfterTimeout, Unclean]);
+        assert_eq!(outcomes("none", "sync", restart), [Waits, Waits, Waits, Unclean]);
         assert_eq!(outcomes("balanced", "sync", restart), [Waits, Waits, Unclean, Unclean]);
         assert_eq!(outcomes("proactive", "sync", restart), [Unclean; 4]);
     }
@@ -91,7 +94,7 @@ fn brokers_without_their_disks_are_elected_only_if_the_policy_allows_it() {
 
 #[test]
 fn a_quorum_has_min_insync_replicas_candidates() {
-    for (min_insync, back, expected) in [("1", 1, Clean), ("3", 2, AfterTimeout), ("3", 3, Clean)] {
+    for (min_insync, back, expected) in [("1", 1, Clean), ("3", 2, Waits), ("3", 3, Clean)] {
         let mut cluster = after_crash(&[("min.insync.replicas", min_insync)], back);
         (1..=back).for_each(|id| cluster.report_end(id, 0, 10));
         assert_eq!(outcome(&mut cluster), expected, "{back} of {min_insync}");
@@ -102,7 +105,7 @@ fn a_quorum_has_min_insync_replicas_candidates() {
 fn a_running_broker_that_does_not_report_delays_the_election_until_it_is_fenced_or_the_timeout_is_over() {
     let mut cluster = after_crash(&[], 3);
     (1..=2).for_each(|id| cluster.report_end(id, 0, 10));
-    assert_eq!(outcome(&mut cluster.clone()), AfterTimeout);
+    assert_eq!(outcome(&mut cluster.clone()), CleanAfterTimeout);
     cluster.fence(3);
     assert_eq!(outcome(&mut cluster), Clean);
 }
@@ -117,7 +120,7 @@ fn a_verified_replica_ends_the_comparison_without_a_report() {
 
 #[test]
 fn a_clean_shutdown_does_not_verify_a_log_that_was_never_compared() {
-    let mut cluster = after_crash(&[], 1);
+    let mut cluster = after_crash(&[BALANCED], 1);
     cluster.fence(1);
     cluster.restart_clean(1);
     cluster.report_end(1, 0, 30);
@@ -126,7 +129,7 @@ fn a_clean_shutdown_does_not_verify_a_log_that_was_never_compared() {
 
 #[test]
 fn a_timeout_counts_only_in_the_leader_epoch_in_which_the_wait_began() {
-    let mut cluster = after_crash(&[], 1);
+    let mut cluster = after_crash(&[BALANCED], 1);
     assert_eq!(cluster.image.elections_awaiting_timeout(), []);
     cluster.report_end(1, 0, 30);
     let partitions = cluster.image.elections_awaiting_timeout();
@@ -146,7 +149,7 @@ fn a_better_log_is_quarantined_after_a_timeout_but_not_after_an_operators_reques
         let log = LogExtent { latest_epoch: epoch, last_record_epoch: epoch, end: Some(Offset::new(end)) };
         cluster.partition().outranks_elected_log(b(2), epoch, log)
     };
-    let mut cluster = after_crash(&[], 1);
+    let mut cluster = after_crash(&[BALANCED], 1);
     cluster.report_end(1, 0, 30);
     let mut asked = cluster.clone();
     assert_eq!(outcome(&mut cluster), AfterTimeout);
@@ -179,7 +182,7 @@ fn logs_rank_by_committed_records_then_by_epoch_then_by_end_then_by_start() {
 #[test]
 fn a_log_that_ends_before_any_high_watermark_is_not_elected_after_a_timeout() {
     for (high_watermark, expected) in [(30, AfterTimeout), (31, Waits)] {
-        let mut cluster = after_crash(&[], 1);
+        let mut cluster = after_crash(&[BALANCED], 1);
         cluster.restart_unclean(3);
         cluster.report_end(1, 0, 30);
         cluster.report_log(3, 0, 0..40, high_watermark);
@@ -201,7 +204,7 @@ fn a_longer_log_outside_the_candidates_wins_only_uncleanly_and_without_deleted_r
 #[test]
 fn a_candidate_brings_deleted_records_back_only_if_it_has_later_ones() {
     for (end_of_2, winner) in [(50, 1), (51, 2)] {
-        let mut cluster = after_crash(&[REPLICATED], 1);
+        let mut cluster = after_crash(&[REPLICATED, BALANCED], 1);
         cluster.report_log(1, -1, 50..50, 50);
         assert_eq!(outcome(&mut cluster), AfterTimeout);
         cluster.fence(1);
@@ -215,7 +218,7 @@ fn a_candidate_brings_deleted_records_back_only_if_it_has_later_ones() {
 /// Broker 1 wins by the timeout with 40 records, and loads 60 more from a backup. They keep their old leader epoch.
 #[test]
 fn a_log_that_has_grown_in_an_old_epoch_since_an_unclean_election_still_wins_cleanly() {
-    let mut cluster = after_crash(&[], 1);
+    let mut cluster = after_crash(&[BALANCED], 1);
     cluster.report_end(1, 0, 40);
     assert_eq!(outcome(&mut cluster), AfterTimeout);
     let unclean = cluster.partition().unclean.clone();
@@ -251,7 +254,7 @@ fn a_log_that_ends_in_an_abandoned_epoch_loses_against_an_older_one() {
 
 #[test]
 fn the_election_of_a_log_with_an_abandoned_epoch_forgets_the_abandoned_epochs() {
-    let mut cluster = Cluster::after_outage(&[]);
+    let mut cluster = Cluster::after_outage(&[BALANCED]);
     cluster.unfence(1);
     cluster.propose(AlterPartition { inherited_epoch: Some(LeaderEpoch::FIRST), ..cluster.proposal(&[1]) }).unwrap();
     assert_eq!(cluster.partition().abandoned_epochs, Some(LeaderEpoch::new(1)..LeaderEpoch::new(2)));
@@ -323,7 +326,7 @@ fn any_two_brokers_are_enough_after_all_have_crashed_together() {
 
 #[test]
 fn a_log_whose_records_were_all_deleted_keeps_its_end_after_a_timeout() {
-    let mut cluster = after_crash(&[], 1);
+    let mut cluster = after_crash(&[BALANCED], 1);
     cluster.report_end(1, -1, 0);
     assert_eq!(outcome(&mut cluster), AfterTimeout);
     let none = LeaderEpoch::NONE;
@@ -336,9 +339,9 @@ fn the_winner_deletes_the_records_that_another_candidate_has_deleted() {
     let mut cluster = after_crash(&[], 2);
     cluster.report_log(1, 0, 0..11, 10);
     cluster.report_log(2, 0, 5..10, 10);
-    assert_eq!((cluster.leader(), cluster.partition().compared_start), (Some(1), Some(Offset::new(5))));
+    assert_eq!((cluster.leader(), cluster.partition().compared_start()), (Some(1), Some(Offset::new(5))));
     cluster.fence(1);
-    assert_eq!(cluster.partition().compared_start, None);
+    assert_eq!(cluster.partition().compared_start(), None);
 }
 
 /// Broker 1 wins by the timeout with 40 records of epoch 1. After another crash, broker 2 has deleted five records. If
@@ -346,7 +349,7 @@ fn the_winner_deletes_the_records_that_another_candidate_has_deleted() {
 #[test]
 fn the_winner_deletes_no_records_for_a_log_of_another_history() {
     for (last_epoch_of_2, end_of_2, start) in [(0, 30, None), (1, 41, None), (1, 30, Some(5)), (1, 40, Some(5))] {
-        let mut cluster = after_crash(&[], 1);
+        let mut cluster = after_crash(&[BALANCED], 1);
         cluster.report_end(1, 1, 40);
         assert_eq!(outcome(&mut cluster), AfterTimeout);
         let unclean_epoch = cluster.partition().leader_epoch.get();
@@ -356,14 +359,14 @@ fn the_winner_deletes_no_records_for_a_log_of_another_history() {
         (1..=2).for_each(|id| cluster.restart_unclean(id));
         cluster.report_log(1, unclean_epoch, 0..50, 40);
         cluster.report_log(2, last_epoch_of_2, 5..end_of_2, end_of_2);
-        let elected = (cluster.leader(), cluster.partition().compared_start);
+        let elected = (cluster.leader(), cluster.partition().compared_start());
         assert_eq!(elected, (Some(1), start.map(Offset::new)), "epoch {last_epoch_of_2}, end {end_of_2}");
     }
 }
 
 #[test]
 fn an_intact_log_waits_for_an_unopened_one_but_not_for_an_unreadable_one() {
-    for (availability, expected) in [(Availability::Unopened, AfterTimeout), (Availability::Unreadable, Clean)] {
+    for (availability, expected) in [(Availability::Unopened, Waits), (Availability::Unreadable, Clean)] {
         let mut cluster = after_crash(&[], 2);
         cluster.report_replica(1, ReplicaReport { availability, ..ReplicaReport::default() });
         cluster.report_end(2, 0, 10);
@@ -383,7 +386,9 @@ fn an_unsynced_log_waits_for_a_longer_one_that_is_unusable() {
     assert_eq!(outcome(&mut after_reports(&[], 60)), Clean, "broker 2 has fsynced every committed record");
     assert_eq!(outcome(&mut after_reports(&[REPLICATED], 50)), Unclean);
 
-    let mut cluster = after_reports(&[REPLICATED], 60);
+    assert_eq!(outcome(&mut after_reports(&[REPLICATED], 60)), Waits);
+
+    let mut cluster = after_reports(&[REPLICATED, BALANCED], 60);
     let mut repaired = cluster.clone();
     assert_eq!((outcome(&mut cluster), cluster.leader()), (AfterTimeout, Some(2)));
     assert_eq!(cluster.partition().unclean.as_ref().unwrap().not_heard, ids(&[1]));

@@ -9,6 +9,9 @@ const fn setup(brokers: usize, min_insync: usize, durability: Durability) -> Set
     let unclean_election = UncleanElection::None;
     Setup { brokers, replicas: brokers, min_insync, durability, unclean_election, records_max: 4, silent: None }
 }
+const fn balanced(setup: Setup) -> Setup {
+    Setup { unclean_election: UncleanElection::Balanced, ..setup }
+}
 const fn append(count: usize) -> Step {
     Step::Append { choice: 0, count, acks_all: false }
 }
@@ -131,6 +134,15 @@ fn one_bad_replica_does_not_erase_two_good_ones() {
     }
 }
 
+/// All brokers crash. Broker 1 returns from a snapshot, and is alone for longer than any timeout.
+#[test]
+fn a_lone_replica_waits_for_a_second_one_however_long_it_takes() {
+    let mut steps = vec![Step::Backup(0), append(3), Step::Calm { rounds: 3 }, Step::CrashAll { last: 0 }];
+    steps.push(Step::Disk { brokers: 1, fault: DiskFault::PutBackBackup, restart: true });
+    steps.extend([Step::Calm { rounds: 3 }, Step::TimeOut, Step::Recover]);
+    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::IncompleteLogOutranked, 1);
+}
+
 /// A snapshot of broker 2 has an uncommitted record of epoch 1. Broker 1 then commits its record of epoch 0 in epoch 2.
 #[test]
 fn a_snapshot_with_a_record_of_an_abandoned_epoch_loses_the_comparison() {
@@ -145,7 +157,7 @@ fn a_snapshot_with_a_record_of_an_abandoned_epoch_loses_the_comparison() {
 fn a_better_log_that_returns_after_the_timeout_is_kept() {
     let mut steps = vec![Step::Failover { broker: 2, count: 1 }, Step::CrashAll { last: 0 }];
     steps.extend([Step::Start { choice: 0, ready: true }, Step::Calm { rounds: 2 }, Step::TimeOut, Step::Recover]);
-    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LogQuarantined, 1);
+    assert_passes(&balanced(setup(3, 2, Durability::Sync)), &steps, State::LogQuarantined, 1);
 }
 
 /// Broker 1 is elected by the timeout twice, and writes in between. Its later epoch proves nothing about broker 3.
@@ -155,7 +167,7 @@ fn a_better_log_is_kept_after_a_second_timeout() {
     let alone =
         [Step::CrashAll { last: 0 }, start, Step::Calm { rounds: 2 }, Step::TimeOut, hear_metadata(0), append(1)];
     let steps = [&[Step::Failover { broker: 2, count: 1 }][..], &alone, &alone, &[Step::Recover]].concat();
-    assert_passes(&setup(3, 2, Durability::Sync), &steps, State::LogQuarantined, 1);
+    assert_passes(&balanced(setup(3, 2, Durability::Sync)), &steps, State::LogQuarantined, 1);
 }
 
 /// The only replica runs once without its disk. The next process reports that the disk is back, and stops before it is

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use highwater_metadata::{Command, CommandError, CommandResponse, Election, NodeCommand};
 use highwater_replication_core::{AckOutcome, Effects, Leader};
-use highwater_types::BrokerId;
+use highwater_types::{BrokerId, UncleanElection};
 
 use crate::broker::Broker;
 use crate::committed::Committed;
@@ -192,9 +192,9 @@ impl World {
         self.coverage.count_if(has_let_go(&old.adding), State::MoveCancelled);
         self.coverage
             .count_if(after.view.has_abandoned_epochs && !before.view.has_abandoned_epochs, State::EpochsAbandoned);
-        let Some(leader) = new.leader.filter(|_| new.leader != old.leader) else { return };
+        let Some(leader) = new.leader().filter(|_| new.leader() != old.leader()) else { return };
         if new.unclean == old.unclean && old.last_known_elr.contains(&leader) {
-            let mut short = old.log_ends.iter().filter(|end| index(end.log_end_offset) < self.committed.end());
+            let mut short = old.log_ends().iter().filter(|end| index(end.log_end_offset) < self.committed.end());
             let is_incomplete =
                 short.any(|end| old.is_candidate(end.broker) && old.condition(end.broker) == Default::default());
             self.coverage.count_if(is_incomplete, State::IncompleteLogOutranked);
@@ -323,13 +323,16 @@ impl World {
         self.execute(controller::elect(self.controller.newest().partition, Election::Preferred)).unwrap();
     }
 
+    /// Lets the timeout of the election expire. With the policy `none`, that excuses nothing.
     pub fn time_out(&mut self) {
         let partitions = self.controller.image.elections_awaiting_timeout();
         if !partitions.is_empty() {
-            self.excuses.time_out();
-            // The election does not wait for a disk that is not mounted either.
-            for at in (0..self.brokers.len()).filter(|at| self.brokers[*at].unmounted.is_some()) {
-                self.excuses.take_records(at, 0);
+            if self.setup.unclean_election != UncleanElection::None {
+                self.excuses.time_out();
+                // The election does not wait for a disk that is not mounted either.
+                for at in (0..self.brokers.len()).filter(|at| self.brokers[*at].unmounted.is_some()) {
+                    self.excuses.take_records(at, 0);
+                }
             }
             self.coverage.count(State::TimedOut);
             self.execute(NodeCommand::TimeOutElections { partitions }).unwrap();
@@ -419,7 +422,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.controller.newest().state();
         let ids = |list: &[BrokerId]| list.iter().map(BrokerId::to_string).collect::<String>();
-        write!(f, "epoch {} leader [{}] ", state.leader_epoch, ids(state.leader.as_slice()))?;
+        write!(f, "epoch {} leader [{}] ", state.leader_epoch, ids(state.leader().as_slice()))?;
         write!(f, "replicas [{}] isr [{}] elr [{}] ", ids(&state.replicas), ids(&state.isr), ids(&state.elr))?;
         write!(f, "last known [{}] committed {}", ids(&state.last_known_elr), self.committed.end())?;
         for broker in &self.brokers {

@@ -32,10 +32,14 @@ pub(super) async fn kill(fake: &Fake, node: Node) -> SimDisk {
 
 /// Commits two records, and kills both brokers. Returns broker 1, which runs on a snapshot with the first record and
 /// has reported its log end, and the disk of broker 2.
-async fn restart_from_snapshot(fake: &Fake) -> (TopicPartition, Node, SimDisk) {
+async fn restart_from_snapshot(fake: &Fake, policy: &str) -> (TopicPartition, Node, SimDisk) {
     let one = start(fake, 1, SimDisk::new(1)).await;
     let two = start(fake, 2, SimDisk::new(2)).await;
-    let tp = fake.create_topic("t", &[1, 2], &[("min.insync.replicas", "2"), ("retention.ms", "-1")]);
+    let tp = fake.create_topic(
+        "t",
+        &[1, 2],
+        &[("min.insync.replicas", "2"), ("retention.ms", "-1"), ("unclean.leader.election", policy)],
+    );
     eventually(|| one.leads(tp)).await;
     assert_eq!(one.produce(tp, BEFORE).await.error, None);
     one.disk.keep_copy();
@@ -44,14 +48,15 @@ async fn restart_from_snapshot(fake: &Fake) -> (TopicPartition, Node, SimDisk) {
     let restored = kill(fake, one).await;
     restored.put_back();
     let one = start(fake, 1, restored).await;
-    eventually(|| !fake.image().elections_awaiting_timeout().is_empty()).await;
+    eventually(|| !state(fake, tp).log_ends().is_empty()).await;
     (tp, one, intact)
 }
 
 #[tokio::test]
 async fn a_snapshot_that_starts_first_costs_no_record() {
     let fake = Fake::start(1).await;
-    let (tp, _one, intact) = restart_from_snapshot(&fake).await;
+    let (tp, _one, intact) = restart_from_snapshot(&fake, "none").await;
+    assert_eq!(fake.image().elections_awaiting_timeout(), []);
     let two = start(&fake, 2, intact).await;
     eventually(|| two.leads(tp) && state(&fake, tp).isr.len() == 2).await;
     let partition = two.handle.api().partitions.find(tp).unwrap();
@@ -63,7 +68,7 @@ async fn a_snapshot_that_starts_first_costs_no_record() {
 #[tokio::test]
 async fn a_better_log_that_returns_after_the_timeout_is_quarantined() {
     let fake = Fake::start(1).await;
-    let (tp, one, intact) = restart_from_snapshot(&fake).await;
+    let (tp, one, intact) = restart_from_snapshot(&fake, "balanced").await;
     fake.run(&NodeCommand::TimeOutElections { partitions: fake.image().elections_awaiting_timeout() }).unwrap();
     assert!(state(&fake, tp).unclean.unwrap().timed_out);
     let two = start(&fake, 2, intact).await;
