@@ -57,6 +57,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::partition::{Partition, PartitionContext, PartitionError, Verifier};
 use crate::tiering::Tiering;
+pub use closing::LogsNotClosed;
 pub use confirm::NewestVersion;
 pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
@@ -227,6 +228,10 @@ impl Partitions {
     pub(crate) async fn for_each_active(&self, work: impl FnMut(&Partition)) {
         let active: Vec<_> = self.all().values().filter(|partition| !partition.is_idle()).cloned().collect();
         visit(active.iter(), work).await;
+    }
+
+    pub(crate) fn context(&self) -> &PartitionContext {
+        &self.context
     }
 
     /// Lets partitions ask transaction coordinators. Only the first call has an effect.

@@ -81,6 +81,7 @@ impl Replicas {
             tier_proposals,
             unusable: Notify::new(),
             is_slow: false.into(),
+            producer_admissions: Default::default(),
             verifier: OnceLock::new(),
             metrics: Arc::clone(&metrics),
             is_traced: tracer.is_some(),
@@ -154,9 +155,9 @@ impl Replicas {
         }
     }
 
-    /// Starts the task that forgets the least recent producers while all replicas together know more than `max`.
+    /// Starts the task that keeps the producer states of all replicas together within `max`.
     pub fn limit_producers(&self, max: usize) {
-        self.tasks.spawn(limit_producers::run(Arc::clone(&self.partitions), Arc::clone(&self.metrics), max));
+        self.tasks.spawn(limit_producers::run(Arc::clone(&self.partitions), max));
     }
 
     /// Returns the gRPC service from which followers fetch.

@@ -76,8 +76,8 @@ pub use log::{
 };
 pub use log_directory::LogOrigin;
 pub use producers::{
-    AbortedTransaction, BATCHES_KEPT, DuplicateOf, OngoingTransaction, ProducerCutoff, ProducerDescription,
-    ProducerGeneration, ProducerStateError, ProducerStates, SequenceCheck,
+    AbortedTransaction, BATCHES_KEPT, DuplicateOf, OngoingTransaction, PRODUCERS_MAX, ProducerCutoff,
+    ProducerDescription, ProducerGeneration, ProducerStateError, ProducerStates, RecentProducers, SequenceCheck,
 };
 pub use recovery::RecoveryReport;
 pub use scan::Fault;

@@ -62,8 +62,8 @@ fn producers(id: BrokerId, broker: &BrokerReport) -> Option<Finding> {
             format_thousands(used),
             count(max, "producer state")
         ),
-        why: "Beyond that it forgets the producers that have been silent for longest. If one of them retries a batch \
-              after that, the batch is stored twice."
+        why: "Beyond that it forgets the producers that have been silent for longest. It keeps those of the last \
+              five minutes, so that their retries are recognized, and throttles new producers instead."
             .to_owned(),
         advice:
             "Check whether an application creates a producer for each request. Otherwise give the broker more memory."

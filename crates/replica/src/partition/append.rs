@@ -255,6 +255,7 @@ impl LockedState {
         let producer = batches.first().map_or(ProducerId::NONE, |batch| batch.header().producer_id);
         let first = batches.first().map(Batch::header);
         let is_oldest_retry = first.is_some_and(|first| self.rejected_batches.is_oldest_retry(first));
+        let begins_at_zero = first.is_some_and(|first| first.base_sequence == Sequence::FIRST);
         let may_be_behind_rejected = first
             .is_some_and(|first| self.rejected_batches.may_be_behind_rejected(first, partition.context.clock.now()));
         let log_start = self.log_start();
@@ -284,6 +285,14 @@ impl LockedState {
                 stored
             }
         };
+        let may_be_new = is_oldest_retry || begins_at_zero;
+        if may_be_new
+            && producer != ProducerId::NONE
+            && !log.knows_producer(producer)
+            && !self.producer_admission.admit(&partition.context.producer_admissions)
+        {
+            return Err(PartitionError::TooManyProducers(partition.context.me));
+        }
         let record_count = batches.iter().map(|batch| u64::try_from(batch.header().record_count).unwrap_or(0)).sum();
         let records =
             if to_append.may_keep { LeaderRecords::Owned(batches) } else { LeaderRecords::Borrowed(&batches) };

@@ -69,6 +69,11 @@ pub enum PartitionError {
     )]
     SequenceUnconfirmed { found: Sequence },
     #[error(
+        "broker {0} can't remember another producer of this partition, because too many have written in the last \
+         minutes; nothing was written: try again, and reuse producers instead of creating one for each request"
+    )]
+    TooManyProducers(BrokerId),
+    #[error(
         "the topic has cleanup.policy=compact, which keeps the newest record of each key; nothing was deleted: to \
          delete records by offset, set cleanup.policy=compact,delete"
     )]
@@ -178,6 +183,7 @@ impl PartitionError {
             Self::Batch(error) => error.code(),
             Self::Producer(error) => error.code(),
             Self::SequenceUnconfirmed { .. } => ErrorCode::SequenceUnconfirmed,
+            Self::TooManyProducers(_) => ErrorCode::Throttled,
             Self::OnlyCompacted => ErrorCode::PolicyViolation,
             Self::Numbering(_) => ErrorCode::InvalidRecord,
             Self::NoSuchTransaction { .. } => ErrorCode::InvalidTransactionState,

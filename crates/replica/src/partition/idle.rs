@@ -41,11 +41,6 @@ impl IdleProducers {
 }
 
 impl Partition {
-    /// See [`highwater_storage::Log::begin_producer_generation`].
-    pub(crate) fn begin_producer_generation(&self, generation: ProducerGeneration) -> usize {
-        self.lock().log.open_mut().map_or(0, |log| log.begin_producer_generation(generation))
-    }
-
     /// See [`highwater_storage::Log::count_producers`].
     pub(crate) fn count_producers(&self, counts: &mut BTreeMap<ProducerGeneration, usize>) {
         self.lock().log.open().into_iter().for_each(|log| log.count_producers(counts));

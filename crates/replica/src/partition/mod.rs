@@ -36,6 +36,7 @@ mod marker;
 mod mirror;
 mod offsets;
 mod outcomes;
+mod producer_admission;
 mod rejected_batches;
 mod repair;
 mod retention;
@@ -86,6 +87,7 @@ pub(crate) use local_log::FilesToCheck;
 pub use marker::{EndedBy, TransactionEnd};
 pub use mirror::{MirrorHandle, MirrorPosition};
 pub use offsets::{FoundOffset, OFFSET_SEARCHES_PARALLEL_MAX, SearchDeadline};
+pub(crate) use producer_admission::SharedAdmissions;
 pub use repair::RepairHandle;
 pub(crate) use repair::RepairPlan;
 pub(crate) use role::Assignment;
@@ -101,6 +103,7 @@ use deferred_wakeups::DeferredWakeups;
 use idle::IdleProducers;
 use invariants::StateGuard;
 use local_log::LocalLog;
+use producer_admission::ProducerAdmission;
 use rejected_batches::RejectedBatches;
 use role_state::RoleState;
 use verifications::Verifications;
@@ -139,6 +142,7 @@ pub(crate) struct PartitionContext {
     pub unusable: Notify,
     /// The broker is much slower than the others.
     pub is_slow: AtomicBool,
+    pub producer_admissions: SharedAdmissions,
     /// Asks transaction coordinators. Unset until this broker can reach other brokers.
     pub verifier: OnceLock<Arc<dyn Verifier>>,
     pub metrics: Arc<ReplicaMetrics>,
@@ -186,6 +190,7 @@ struct LockedState {
     awaiting_verification: Verifications<ToAppend>,
     written_markers: marker::WrittenMarkers,
     rejected_batches: RejectedBatches,
+    producer_admission: ProducerAdmission,
     idle_producers: IdleProducers,
     /// `None`: the topic is not tiered.
     tier: Option<Box<tier::ReplicaTier>>,
@@ -245,6 +250,7 @@ impl Partition {
                 awaiting_verification: Verifications::default(),
                 written_markers: marker::WrittenMarkers::default(),
                 rejected_batches: RejectedBatches::default(),
+                producer_admission: ProducerAdmission::default(),
                 idle_producers: IdleProducers::default(),
                 tier: None,
                 snapshot: snapshot::SnapshotState::default(),

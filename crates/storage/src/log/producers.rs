@@ -16,7 +16,7 @@ use crate::error::{AppendError, CorruptRange};
 use crate::index::{self, OffsetIndex};
 use crate::producers::{
     AbortedTransaction, Gap, OngoingTransaction, ProducerCutoff, ProducerDescription, ProducerGeneration,
-    ProducerStateError, ProducerStates, SequenceCheck, Snapshots, UndoList, marker_of,
+    ProducerStateError, ProducerStates, RecentProducers, SequenceCheck, Snapshots, UndoList, marker_of,
 };
 use crate::scan::{Scanned, Scanner};
 use crate::segment::SealedSegment;
@@ -143,6 +143,20 @@ impl Log {
             log.producers.states.set_generation(generation);
             log.producers.states.count()
         })
+    }
+
+    pub fn knows_producer(&self, producer: ProducerId) -> bool {
+        self.producers.states.knows(producer)
+    }
+
+    pub fn producer_count(&self) -> usize {
+        self.producers.states.count()
+    }
+
+    /// Counts the producers that are recent or have an open transaction. `leads_since` is the generation from which
+    /// this replica has been the leader.
+    pub fn count_recent_producers(&self, recent: RecentProducers, leads_since: Option<ProducerGeneration>) -> usize {
+        self.producers.states.count_recent(recent, leads_since)
     }
 
     /// Adds the producers without an open transaction to `counts`, by the generation in which they have last written.

@@ -35,7 +35,7 @@ mod undo;
 
 pub(crate) use gap::Gap;
 pub(crate) use lost_markers::{LostMarkers, Markers, Placed};
-pub use recency::{ProducerCutoff, ProducerGeneration};
+pub use recency::{ProducerCutoff, ProducerGeneration, RecentProducers};
 pub(crate) use snapshot::Snapshots;
 pub(crate) use undo::UndoList;
 

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use highwater_types::{ProducerId, TimestampMs};
+
 use super::{ProducerState, ProducerStates};
 
 /// A span of time in this run of the broker, from 1 on. The default, 0, means that it is not known yet.
@@ -18,6 +20,16 @@ pub struct ProducerCutoff {
     pub generation: ProducerGeneration,
     /// Below 1,000. Each log forgets this share of that generation, rounded down, beginning at the lowest offset.
     pub per_mille: usize,
+}
+
+/// Describes the producers that may still retry their last batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecentProducers {
+    /// A producer is not recent if it has last written before this generation.
+    pub generation: ProducerGeneration,
+    /// The time at which that generation began. A batch that was recovered or fetched from a leader can be much older
+    /// than its generation, so its timestamp must not be earlier than this either.
+    pub timestamp: TimestampMs,
 }
 
 /// The generation of a batch. It does not follow from the batches, so it makes no difference between two states.
@@ -42,6 +54,22 @@ impl ProducerState {
 impl ProducerStates {
     pub(crate) fn count(&self) -> usize {
         self.producers.len()
+    }
+
+    pub(crate) fn knows(&self, id: ProducerId) -> bool {
+        self.producers.contains_key(&id)
+    }
+
+    /// Counts the producers that are recent or have an open transaction. The batches of the generations after
+    /// `leads_since` have come straight from their producers.
+    pub(crate) fn count_recent(&self, recent: RecentProducers, leads_since: Option<ProducerGeneration>) -> usize {
+        let is_recent = |producer: &&ProducerState| {
+            producer.idle_since().is_none_or(|at| {
+                let is_direct = leads_since.is_some_and(|since| at > since);
+                at >= recent.generation && (is_direct || producer.last_timestamp >= recent.timestamp)
+            })
+        };
+        self.producers.values().filter(is_recent).count()
     }
 
     pub(crate) fn generation(&self) -> ProducerGeneration {

@@ -4,7 +4,7 @@ use highwater_types::ProducerId;
 
 use super::producers::{end_of, numbered};
 use super::*;
-use crate::{ProducerCutoff, ProducerGeneration, SequenceCheck};
+use crate::{ProducerCutoff, ProducerGeneration, RecentProducers, SequenceCheck};
 
 const KIB: u64 = 1 << 10;
 
@@ -92,6 +92,22 @@ fn producers_of_unknown_age_count_as_recent_and_are_forgotten_in_the_order_of_th
     f.log.forget_producers(ProducerCutoff { generation, per_mille: 700 });
     let left: Vec<_> = f.log.producers().iter().map(|known| known.producer_id).collect();
     assert_eq!(left, [1, 2].map(ProducerId::new));
+}
+
+#[test]
+fn a_batch_that_this_replica_has_not_led_is_recent_only_if_its_timestamp_is() {
+    let mut f = Fixture::new();
+    for id in 1..=4 {
+        f.log.begin_producer_generation(ProducerGeneration(id));
+        f.append(numbered(id.into(), 0, 0, 1, false));
+    }
+    let written = f.log.producers()[0].last_timestamp;
+    let count = |timestamp, leads_since: Option<u32>| {
+        let recent = RecentProducers { generation: ProducerGeneration(2), timestamp };
+        f.log.count_recent_producers(recent, leads_since.map(ProducerGeneration))
+    };
+    let later = highwater_types::TimestampMs::new(i64::MAX);
+    assert_eq!([count(written, None), count(later, None), count(later, Some(3)), count(later, Some(1))], [3, 0, 1, 3]);
 }
 
 #[test]
