@@ -220,8 +220,10 @@ pub async fn run_node(setup: NodeSetup, world: &World, host: &str, switch: &Swit
             NodeFailure::EndProcess(why) | NodeFailure::RestartBroker(why) => why,
         },
     };
-    node.shutdown().await;
-    why
+    match node.shutdown().await {
+        Ok(()) => why,
+        Err(error) => format!("{why}; {error}"),
+    }
 }
 
 /// Tells the run the state of the node's controller, for as long as the process lives.

@@ -27,7 +27,7 @@ mod traces;
 
 pub use clock::{Clock, ClusterTime, StatedTime, WallTimes};
 pub use metrics::{ReplicaMetrics, TopicCounters, Topics};
-pub use partitions::{DataDirsError, LastRun, LogDirReplica, NewestVersion, Partitions, ReplicaFaults};
+pub use partitions::{DataDirsError, LastRun, LogDirReplica, LogsNotClosed, NewestVersion, Partitions, ReplicaFaults};
 pub use replicas::{ReplicaEvents, Replicas};
 pub use replication::{FollowerContext, ReplicationService, start_following};
 pub use tasks::{Tasks, every};

@@ -161,7 +161,8 @@ impl TestReplicas {
     /// Shuts the broker down. The clean-shutdown marker gets `broker_epoch`.
     pub async fn shut_down(self, broker_epoch: i64) -> SimDisk {
         self.tasks.stop().await;
-        self.partitions.close(BrokerEpoch::new(broker_epoch)).await;
+        // Some tests shut down with a broken disk.
+        let _ = self.partitions.close(BrokerEpoch::new(broker_epoch)).await;
         self.kill().await
     }
 

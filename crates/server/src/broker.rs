@@ -25,7 +25,7 @@ use highwater_grpc::{GrpcBrokers, Health, client_routes, node_routes, start_serv
 use highwater_kafka_server::KafkaConnections;
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
 use highwater_mirror::{MirrorService, SourceDirectory};
-use highwater_replica::{LastRun, Tasks};
+use highwater_replica::{LastRun, LogsNotClosed, Tasks};
 use highwater_storage::Disk;
 use highwater_transport::{ConnectionLimiter, ConnectionRouter, GrpcConnections};
 use highwater_types::{BrokerEpoch, HostPort};
@@ -192,11 +192,11 @@ impl BrokerHandle {
 
     /// Stops the broker in the order that the [module](self) describes. Waits for leadership to move away, but no
     /// longer than the configuration says.
-    pub fn shutdown(self) -> BoxFuture<'static, ()> {
+    pub fn shutdown(self) -> BoxFuture<'static, Result<(), LogsNotClosed>> {
         Box::pin(self.end_in_order())
     }
 
-    async fn end_in_order(self) {
+    async fn end_in_order(self) -> Result<(), LogsNotClosed> {
         self.api.ending.cancel();
         self.health.set_serving(false).await;
         let was_registered = self.api.link.status().borrow().broker_epoch.is_some();
@@ -230,7 +230,7 @@ impl BrokerHandle {
         self.tasks.stop().await;
         // If another process has taken this broker's place, no clean-shutdown marker may be written.
         let epoch = if is_fatal { BrokerEpoch::NONE } else { self.api.link.broker_epoch() };
-        self.api.partitions.close(epoch).await;
+        let closed = self.api.partitions.close(epoch).await;
         self.api.link.close().await;
         let mut servers = self.servers;
         let drained = futures::future::join_all(&mut servers);
@@ -239,6 +239,7 @@ impl BrokerHandle {
         }
         self.api.access.audit().flush_all();
         tracing::info!(broker = %self.api.config.settings.id, "the broker has stopped");
+        closed
     }
 }
 

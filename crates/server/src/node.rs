@@ -220,7 +220,8 @@ impl Node {
     pub(crate) async fn restart_broker(&mut self) -> Result<(), ServerError> {
         let (Some(setup), Some(old)) = (&mut self.broker_setup, self.broker.take()) else { return Ok(()) };
         setup.config.settings.listen.port = old.port();
-        old.shutdown().await;
+        // The new broker recovers the logs that the old one could not close.
+        let _ = old.shutdown().await;
         let begun = Instant::now();
         loop {
             match setup.start(&self.env).await {
@@ -232,13 +233,16 @@ impl Node {
     }
 
     /// Stops the node. The broker stops first, because it needs a controller to move its leadership away.
-    pub async fn shutdown(self) {
-        if let Some(broker) = self.broker {
-            broker.shutdown().await;
-        }
+    /// Fails if a log could not be synced.
+    pub async fn shutdown(self) -> Result<(), ServerError> {
+        let closed = match self.broker {
+            Some(broker) => broker.shutdown().await,
+            None => Ok(()),
+        };
         if let Some(controller) = self.controller {
             controller.shutdown().await;
         }
+        closed.map_err(|error| ServerError::Failed(format!("the shutdown was not clean: {error}")))
     }
 }
 

@@ -230,21 +230,17 @@ async fn serve(
     // After a failure, this starts the deadline of the shutdown.
     stop.cancel();
     let lingers = why.is_none() && node.broker().is_some_and(BrokerHandle::has_clients_that_can_move);
-    node.shutdown().await;
+    let closed = node.shutdown().await;
     if lingers {
         tokio::time::sleep(LINGER).await;
     }
-    info!(after_ms = millis(stopping), "shut down cleanly");
+    if closed.is_ok() {
+        info!(after_ms = millis(stopping), "shut down cleanly");
+    }
     if let Some(metrics) = metrics {
         metrics.abort();
     }
-    match why {
-        None => Ok(()),
-        Some(why) => {
-            error!("{why}");
-            Err(ServerError::Failed(why))
-        }
-    }
+    why.map_or(closed, |why| Err(ServerError::Failed(why))).inspect_err(|failure| error!("{failure}"))
 }
 
 /// Waits until the process has to end. Returns the reason if that is a failure, and `None` after a signal. Replaces the

@@ -20,7 +20,7 @@ const FILE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// Flags override environment variables, which override the configuration file. `highwater config print-default` lists
 /// all settings. SIGTERM or SIGINT shuts the node down cleanly: leadership moves away first, data is flushed, exit code
-/// 0. A second signal terminates it immediately.
+/// 0. If a log can't be flushed, the exit code is 1. A second signal terminates the node immediately.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

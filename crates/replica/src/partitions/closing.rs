@@ -14,10 +14,22 @@ use crate::partition::Partition;
 /// work.
 const CLOSED_AT_ONCE_MAX: usize = 8;
 
+/// A shutdown has left logs behind whose newest records may not be on the disk.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{count} log(s) could not be synced and closed, such as {partition}: {why}; check the disk, and keep the other \
+     replicas running until the next start has recovered these logs"
+)]
+pub struct LogsNotClosed {
+    count: usize,
+    partition: TopicPartition,
+    why: String,
+}
+
 impl Partitions {
     /// Ends all roles, then syncs and closes every log. Writes the clean-shutdown marker into each data directory whose
     /// logs were all closed in order, if `broker_epoch` is known.
-    pub async fn close(&self, broker_epoch: BrokerEpoch) {
+    pub async fn close(&self, broker_epoch: BrokerEpoch) -> Result<(), LogsNotClosed> {
         self.remember_metadata().await;
         let map = self.all();
         map.values().for_each(|partition| partition.retire(false));
@@ -29,13 +41,22 @@ impl Partitions {
                 flusher.shutdown().await;
             }
         }
+        let mut failures = Vec::new();
         for dir in &self.dirs {
-            self.close_dir(dir, &map, broker_epoch).await;
+            failures.extend(self.close_dir(dir, &map, broker_epoch).await);
             dir.data_dir.release();
         }
+        let count = failures.len();
+        failures.into_iter().next().map_or(Ok(()), |(partition, why)| Err(LogsNotClosed { count, partition, why }))
     }
 
-    async fn close_dir(&self, dir: &DirWithFlusher, map: &PartitionMap, broker_epoch: BrokerEpoch) {
+    /// Returns the logs that could not be closed, each with its error.
+    async fn close_dir(
+        &self,
+        dir: &DirWithFlusher,
+        map: &PartitionMap,
+        broker_epoch: BrokerEpoch,
+    ) -> Vec<(TopicPartition, String)> {
         let data_dir = &dir.data_dir;
         let is_in = |partition: &&Arc<Partition>| Arc::ptr_eq(&partition.dir(), data_dir);
         // A partition that waits for the deletion of an earlier copy has no log yet. There is nothing to close.
@@ -50,7 +71,7 @@ impl Partitions {
             tracing::warn!(error, "the journal is kept: the next start replays it");
         }
         if !failures.is_empty() || broker_epoch == BrokerEpoch::NONE {
-            return;
+            return failures;
         }
         let dir = Arc::clone(data_dir);
         match run_step(data_dir, move || dir.write_clean_marker(broker_epoch)).await {
@@ -63,6 +84,7 @@ impl Partitions {
                 "the clean-shutdown marker could not be written: the next start will run crash recovery"
             ),
         }
+        failures
     }
 }
 

@@ -226,7 +226,7 @@ async fn a_broker_that_shuts_down_reports_the_audit_lines_that_it_has_suppressed
     // The interval for these lines is 10 minutes, so only the shutdown can report them.
     let admitted = [(); 3].map(|()| access.audit().admit_outside_commit(&Caller::local(), "g"));
     assert_eq!((admitted, access.audit().unreported()), ([Some(0), None, None], 2));
-    node.handle.shutdown().await;
+    node.handle.shutdown().await.unwrap();
     assert_eq!(access.audit().unreported(), 0);
 }
 

@@ -101,7 +101,7 @@ async fn a_held_heartbeat_returns_when_its_coordinator_stops() {
     let requests = Arc::clone(&node.handle.api().coordinator);
     let stop = async {
         wait_for_coordinator(&node).await;
-        node.handle.shutdown().await;
+        node.handle.shutdown().await.unwrap();
     };
     let (reply, ()) = tokio::join!(biased; hold(&requests, beat.clone(), pending()), stop);
     assert_eq!((reply.epoch, reply.assignment), (beat.epoch, None));

@@ -110,7 +110,7 @@ impl Node {
 
     /// Shuts the broker down, and returns its disk. The page cache is lost.
     pub(super) async fn stop(self) -> SimDisk {
-        soon(self.handle.shutdown()).await;
+        soon(self.handle.shutdown()).await.unwrap();
         self.disk.crash(Crash::PowerLosingAll);
         self.disk
     }
@@ -358,4 +358,16 @@ async fn a_stopping_broker_does_not_wait_for_missing_controllers() {
         disk.files().iter().any(|path| path.ends_with("clean-shutdown.json")),
         "the shutdown is clean all the same"
     );
+}
+
+#[tokio::test]
+async fn a_shutdown_whose_last_sync_fails_is_a_failure() {
+    let fake = Fake::start(1).await;
+    let node = start(&fake, 1, SimDisk::new(1)).await;
+    let tp = fake.create_topic("t", &[1], &[("durability", "replicated")]);
+    eventually(|| node.leads(tp)).await;
+    assert_eq!(node.produce(tp, "unsynced").await.error, None);
+    node.disk.fail_syncs(Some(".log"));
+    let error = soon(node.handle.shutdown()).await.unwrap_err().to_string();
+    assert!(error.starts_with(&format!("1 log(s) could not be synced and closed, such as {tp}")), "{error}");
 }
