@@ -36,8 +36,8 @@ impl DiskWatch {
             .record_at(self.now, Event::Destroyed { partition, from, by_power_loss: loss.by_power_loss });
     }
 
-    /// Returns whether the election of the partition needs a broker that never returns. It does not if the policy allows
-    /// a timeout and nothing is known against another candidate, because that one is elected then.
+    /// Returns whether the election of the partition needs a broker that never returns. It does not if the policy
+    /// allows a timeout and nothing is known against another candidate, because that one is elected then.
     pub fn waits_for_gone_broker(&self, partition: TopicPartition) -> bool {
         let Some(state) = self.image.partition(partition) else { return false };
         let is_gone = |id: BrokerId| self.brokers[&id].was_registered && !self.brokers[&id].switch.is_used();
