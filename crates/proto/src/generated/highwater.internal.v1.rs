@@ -576,6 +576,10 @@ pub struct BrokerHeartbeat {
     /// Brokers that have not responded to this broker's last ping, whether they lead or not. All are listed each time.
     #[prost(uint32, repeated, tag = "10")]
     pub unanswered_pings: ::prost::alloc::vec::Vec<u32>,
+    /// The replication factor that this broker asks for internal topics. The balancer adds replicas to them up to the
+    /// lowest factor of all brokers. 0: not stated.
+    #[prost(uint32, tag = "11")]
+    pub internal_replication_factor: u32,
 }
 /// The fields are those of `highwater_metadata::ReplicaReport`, which explains them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

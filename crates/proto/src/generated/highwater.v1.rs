@@ -1470,6 +1470,8 @@ pub enum MoveReason {
     Traffic = 6,
     /// An operator or a tool has chosen the replicas, and not a plan of the cluster.
     Requested = 7,
+    /// The partition was created when the cluster had too few brokers for the default replication factor.
+    ClusterGrowth = 8,
 }
 impl MoveReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1486,6 +1488,7 @@ impl MoveReason {
             Self::Leaders => "MOVE_REASON_LEADERS",
             Self::Traffic => "MOVE_REASON_TRAFFIC",
             Self::Requested => "MOVE_REASON_REQUESTED",
+            Self::ClusterGrowth => "MOVE_REASON_CLUSTER_GROWTH",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1499,6 +1502,7 @@ impl MoveReason {
             "MOVE_REASON_LEADERS" => Some(Self::Leaders),
             "MOVE_REASON_TRAFFIC" => Some(Self::Traffic),
             "MOVE_REASON_REQUESTED" => Some(Self::Requested),
+            "MOVE_REASON_CLUSTER_GROWTH" => Some(Self::ClusterGrowth),
             _ => None,
         }
     }
