@@ -1,6 +1,7 @@
 """Situations in which a wrong response makes a stock client duplicate, skip or lose records without an error."""
 
 import contextlib
+import json
 import logging.handlers
 import signal
 import socket
@@ -367,3 +368,27 @@ def test_a_batch_that_times_out_while_replicas_are_missing_is_stored_once(cluste
     until("all brokers online", lambda: cluster.online() == set(cluster.brokers))
     client = Confluent(cluster.kafka)
     assert [record.value for record in client.consume(topic, {0: 0}, client.ends(topic, 0)[1])] == values(10)
+
+
+def test_acks_1_waits_for_a_follower_until_the_isr_is_too_small(cluster):
+    topic = "weak"
+    cluster.command("topic", "create", topic, "-p", 1, "-r", 2)
+    partition = cluster.describe(topic)["partitions"][0]
+    [follower] = [cluster.brokers[id] for id in partition["replicas"] if id != partition["leader"]]
+    config = {"bootstrap.servers": cluster.brokers[partition["leader"]].kafka, "acks": 1}
+    producer = confluent_kafka.Producer(config)
+    errors = []
+
+    def send():
+        producer.produce(topic, b"value", on_delivery=lambda error, _: errors.append(error))
+        assert producer.flush(SOON_S) == 0 and not any(errors), errors
+
+    send()
+    follower.process.send_signal(signal.SIGSTOP)
+    try:
+        send()
+        isr = cluster.command("topic", "describe", topic, "-o", "json", "--bootstrap", config["bootstrap.servers"])
+        assert json.loads(isr)["partitions"][0]["isr"] == [partition["leader"]]
+    finally:
+        follower.process.send_signal(signal.SIGCONT)
+    until("all brokers online", lambda: cluster.online() == set(cluster.brokers))
