@@ -93,8 +93,11 @@ fn registers<'a>(facts: &Facts<'a>) -> BTreeMap<(&'a Arc<str>, &'a PartitionName
                 }
             }
             Event::OffsetFetched { group, partition, offset, asked } => {
-                let fetch = Fetch { offset: *offset, asked: *asked, at };
-                registers.entry((group, partition)).or_default().fetches.push(fetch);
+                let register = registers.entry((group, partition)).or_default();
+                // Offset 0 stands for "no commit" in a partition that the coordinator saw only after the subscription.
+                let has_commit_of_0 = register.commits.iter().any(|commit| commit.offset == Offset::ZERO);
+                let offset = offset.filter(|offset| *offset != Offset::ZERO || has_commit_of_0);
+                register.fetches.push(Fetch { offset, asked: *asked, at });
             }
             _ => {}
         }
@@ -270,6 +273,8 @@ mod tests {
         assert_eq!([fetched(Committed, 10), fetched(Unknown, 10), fetched(Unknown, -1)], [[]; 3]);
         assert_eq!(fetched(Aborted, 10), [Anomaly::OffsetNeverCommitted]);
         assert_eq!(fetched(Committed, -1), [Anomaly::CommitForgotten]);
+        assert_eq!(fetched(Aborted, 0), [], "the start of a partition that was added later");
+        assert_eq!(fetched(Committed, 0), [Anomaly::CommitForgotten]);
     }
 
     #[test]
