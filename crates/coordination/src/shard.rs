@@ -185,6 +185,11 @@ pub trait Shard {
     /// Handles a change of the cluster's topics. `topics` are all that exist now.
     fn on_topics(&mut self, now: Now, topics: &Topics) -> Effects<Self::Response, Self::Error, Self::Action>;
 
+    /// Returns whether `request` changes nothing, and needs its response also while no record can be appended.
+    fn is_served_without_appends(_request: &Self::Request) -> bool {
+        false
+    }
+
     /// Returns whether the log may end between these two records of one [`Write`]. A shard whose writes grow with its
     /// state has to allow that somewhere, because followers don't accept batches of any size.
     fn may_split(_before: &CoordinatorRecord, _after: &CoordinatorRecord) -> bool {

@@ -371,7 +371,9 @@ impl<S: Shard> LoadedShard<S> {
     fn handle(&mut self, call: QueuedCall<S>) -> Result<(), MustDiscard> {
         match call {
             QueuedCall::Request { request, user, guard, response } => {
-                if let Err(error) = self.partition.check_append_own(self.epoch) {
+                if !S::is_served_without_appends(&request)
+                    && let Err(error) = self.partition.check_append_own(self.epoch)
+                {
                     return self.reject_call(response, &error);
                 }
                 // T33: this driver appends the transaction markers as well. So the transaction can't end between this

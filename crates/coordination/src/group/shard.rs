@@ -530,6 +530,11 @@ impl Shard for GroupShard {
         write_only(self.topic_change_records(Some(&before)))
     }
 
+    /// Retention waits for this response, and has to be able to free a full disk.
+    fn is_served_without_appends(request: &Request) -> bool {
+        matches!(request, Request::FindQueueStarts(_))
+    }
+
     fn may_split(before: &CoordinatorRecord, after: &CoordinatorRecord) -> bool {
         record::are_independent(before, after)
     }

@@ -43,3 +43,23 @@ async fn retention_keeps_unread_and_dead_records_until_the_queue_has_finished_th
     soon(soon(worker.recv()).await.unwrap().accept()).await.unwrap();
     eventually(|| log_start() == 2).await;
 }
+
+#[tokio::test]
+async fn coordinators_on_a_full_disk_tell_retention_which_records_it_may_delete() {
+    let fixture = Fixture::start().await;
+    let partitions = &fixture.node.handle.api().partitions;
+    let groups = partitions.image().topic_by_name(highwater_types::GROUPS_TOPIC).unwrap().partitions.len();
+    let request = highwater_proto::internal::FindQueueStartsRequest {
+        coordinator_partitions: (0..groups as u32).collect(),
+        topic_ids: vec![topic_id_bytes(fixture.tp.topic)],
+    };
+    let find = || async {
+        SharePartitionsClient::new(fixture.node.channel_of_node()).find_queue_starts(request.clone()).await
+    };
+    ask_until_ready(find).await.unwrap();
+    fixture.node.disk.set_capacity(fixture.node.disk.used_bytes());
+    partitions.data_dirs().for_each(|dir| dir.refresh_space().unwrap());
+    assert!(partitions.data_dirs().all(|dir| dir.status().is_full()));
+    let starts = soon(find()).await.unwrap().into_inner().starts;
+    assert_eq!(starts.iter().map(|start| (start.partition, start.offset)).collect::<Vec<_>>(), [(0, 0)]);
+}
