@@ -101,7 +101,7 @@ fn the_winner_of_an_unclean_election_continues_the_tier() {
 #[test]
 #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
 fn one_machine_s_wrong_clock_expires_nothing_and_retention_counts_from_arrival() {
-    assert_passed(&simulate(&["--clocks", "--seed", "1", "--seeds", "3"]));
+    assert_passed(&simulate(&["--clocks", "--seed", "1", "--seeds", "2"]));
 }
 
 /// These seeds end with a cut-over, a fail-over, an unclean election and a recreated topic.

@@ -73,8 +73,8 @@ pub struct Args {
         ]
     )]
     pub mirror: Option<Option<Ending>>,
-    /// Runs three nodes with both roles for ten days, and restarts some while one machine's clock is a month off. Checks
-    /// retention, the stamps of commits, and delayed jobs.
+    /// Runs three nodes with both roles for ten days, and restarts some while one machine's clock is a month off.
+    /// Checks retention, the stamps of commits, and delayed jobs.
     #[arg(
         long,
         conflicts_with_all = [

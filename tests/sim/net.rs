@@ -174,15 +174,16 @@ fn name(address: SocketAddr) -> String {
 
 /// Returns the names in the certificate of a host. `None`: the host is not a node.
 fn certificate_of(host: &str) -> Option<CertificateNames> {
-    let node = match host.split_once('-')? {
-        ("broker", id) => NodeName::Broker(id.parse().ok()?),
-        ("controller", id) => NodeName::Controller(id.parse().ok()?),
+    let roles = match host.split_once('-')? {
+        ("broker", id) => vec![NodeName::Broker(id.parse().ok()?)],
+        ("controller", id) => vec![NodeName::Controller(id.parse().ok()?)],
+        ("node", id) => vec![NodeName::Broker(id.parse().ok()?), NodeName::Controller(id.parse().ok()?)],
         _ => return None,
     };
     Some(CertificateNames {
         subject: format!("CN={host}"),
         common_name: Some(host.to_owned()),
-        uris: vec![node.to_string()],
+        uris: roles.iter().map(NodeName::to_string).collect(),
         hosts: vec![host.to_owned()],
     })
 }

@@ -13,7 +13,7 @@ use highwater_storage::sim::{SimDisk, SimLatency};
 use highwater_testkit::History;
 use highwater_types::{BrokerId, ControllerId, HostPort};
 
-use crate::cluster::{DATA_DIRS, PORT, broker_host, run_node};
+use crate::cluster::{DATA_DIRS, PORT, run_node};
 use crate::node::{Node, Storage};
 use crate::size::Size;
 use crate::swarm::Swarm;
@@ -23,6 +23,11 @@ use crate::world::World;
 pub const IDS: [u32; 3] = [1, 2, 3];
 const RETENTION_INTERVAL: Duration = Duration::from_millis(250);
 const CONTROLLER_PORT: u16 = 9099;
+
+/// Returns the host of a machine. Its certificate names both roles.
+pub fn node_host(id: u32) -> String {
+    format!("node-{id}")
+}
 
 /// What happens to a machine's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +80,7 @@ impl Machines {
     /// Carries out the orders, and lets the disks follow their machines' clocks.
     pub fn advance(&self, sim: &mut turmoil::Sim<'_>) {
         for (id, power) in self.orders.take() {
-            let (Machine { broker, controller }, host) = (self.machine(id), broker_host(id));
+            let (Machine { broker, controller }, host) = (self.machine(id), node_host(id));
             if power == Power::ShutDown {
                 broker.switch.stop();
                 continue;
@@ -85,10 +90,12 @@ impl Machines {
             [broker, controller].iter().for_each(|role| role.crash(power == Power::Cut));
             if power == Power::Start {
                 sim.bounce(host.as_str());
+            } else {
+                self.world.connections.refuse(&host);
             }
         }
         for id in IDS {
-            self.world.set_disk_time(&broker_host(id), &self.machine(id).broker, sim.elapsed());
+            self.world.set_disk_time(&node_host(id), &self.machine(id).broker, sim.elapsed());
         }
     }
 
@@ -107,11 +114,11 @@ fn add_machine(sim: &mut turmoil::Sim<'_>, world: &World, id: u32) -> Machine {
         controller: Node::new(Storage::Store(Arc::clone(&store)), seed),
     };
     let (world, switch) = (world.clone(), machine.broker.switch.clone());
-    sim.host(broker_host(id), move || {
+    sim.host(node_host(id), move || {
         switch.started();
         let controller = ControllerSetup { config: controller_config(id), store: Some(store.clone()), runtime: None };
         let broker = BrokerSetup { config: broker_config(id), disk: Some(disk.mount()), tokens: None, sources: None };
-        let (world, switch, host) = (world.clone(), switch.clone(), broker_host(id));
+        let (world, switch, host) = (world.clone(), switch.clone(), node_host(id));
         async move {
             let setup = NodeSetup { env: world.env(&host), controller: Some(controller), broker: Some(broker) };
             switch.record_end(run_node(setup, &world, &host, &switch).await);
@@ -122,7 +129,7 @@ fn add_machine(sim: &mut turmoil::Sim<'_>, world: &World, id: u32) -> Machine {
 }
 
 fn controller_address(id: u32) -> HostPort {
-    HostPort::new(broker_host(id), CONTROLLER_PORT)
+    HostPort::new(node_host(id), CONTROLLER_PORT)
 }
 
 fn controller_config(id: u32) -> ControllerConfig {
@@ -137,7 +144,7 @@ fn controller_config(id: u32) -> ControllerConfig {
 fn broker_config(id: u32) -> BrokerConfig {
     let mut config = BrokerConfig::default();
     config.settings.id = BrokerId::new(id);
-    config.settings.listen = HostPort::new(broker_host(id), PORT);
+    config.settings.listen = HostPort::new(node_host(id), PORT);
     config.settings.controllers = IDS.map(controller_address).into();
     config.settings.data_dirs = vec![DATA_DIRS[0].into()];
     config.settings.retention_interval_ms = RETENTION_INTERVAL.as_millis() as u64;

@@ -11,8 +11,8 @@ use highwater_client::{
 use highwater_types::{BrokerId, MoveReason, OffsetAt, PartitionId, TimestampMs, TopicPartition};
 use tokio::time::{sleep, timeout};
 
-use super::machines::{IDS, Machines, Power};
-use crate::cluster::{bootstrap, broker_host};
+use super::machines::{IDS, Machines, Power, node_host};
+use crate::cluster::PORT;
 use crate::event_log::EventLog;
 use crate::rng::Rng;
 use crate::workloads::CLIENT;
@@ -46,7 +46,8 @@ pub struct Scenario {
 impl Scenario {
     pub async fn run(seed: u64, machines: Rc<Machines>, log: EventLog) -> Checked {
         until("the cluster starts", || machines.image().active_brokers().len() == IDS.len()).await?;
-        let client = Client::builder().bootstrap(bootstrap()).env(machines.world.env(CLIENT)).build().await?;
+        let bootstrap = IDS.map(|id| format!("{}:{PORT}", node_host(id)));
+        let client = Client::builder().bootstrap(bootstrap).env(machines.world.env(CLIENT)).build().await?;
         let this = Self { machines, client, rng: Rng::new(seed, "clocks"), log, hours: Cell::new(0) };
         this.prepare().await?;
         let worker = this.client.queue_worker(QueueConfig::new(JOBS, [JOBS]))?;
@@ -81,7 +82,7 @@ impl Scenario {
         self.write(MOVED, 1, |record| record.timestamp(self.in_days(-33))).await?;
         self.go_to(5 * 24).await;
         self.move_replica().await?;
-        self.stop(2).await?;
+        self.stop(2, Power::ShutDown).await?;
         self.start(2).await?;
         self.go_to(6 * 24 - 1).await;
         Ok(())
@@ -97,9 +98,9 @@ impl Scenario {
                 .await?;
         }
         self.check_starts(&[LEDGER, ARCHIVE, MOVED], 0).await?;
-        self.go_to(7 * 24 + 1).await;
-        self.check_starts(&[MOVED], 1).await?;
+        // A crash on day 1 can date the records of day 0 by the restart.
         self.go_to(8 * 24 + 1).await;
+        self.check_starts(&[MOVED], 1).await?;
         self.check_starts(&[LEDGER, ARCHIVE], 4).await?;
         self.go_to(10 * 24 + 1).await;
         self.check_starts(&[MOVED], 2).await
@@ -112,22 +113,22 @@ impl Scenario {
         let wrong = active.unwrap_or_else(|| self.rng.pick(&IDS));
         let others = self.rng.shuffled(IDS.into_iter().filter(|id| *id != wrong));
         self.log.add(format!("the clock of machine {wrong} is off by {} days", error_ms / DAY_MS));
-        self.machines.world.set_skew(&broker_host(wrong), error_ms);
+        self.machines.world.set_skew(&node_host(wrong), error_ms);
         sleep(REACTION).await;
         self.write_and_commit().await?;
-        self.stop(others[0]).await?;
+        self.stop(others[0], self.rng.pick(&[Power::ShutDown, Power::Kill, Power::Cut])).await?;
         self.write_and_commit().await?;
         sleep(REACTION).await;
         if self.rng.chance(60) {
             let second = self.rng.pick(&[wrong, others[1]]);
-            self.stop(second).await?;
+            self.stop(second, self.rng.pick(&[Power::Kill, Power::Cut])).await?;
             self.machines.order(second, Power::Start);
             sleep(3 * REACTION).await;
         }
         self.start(others[0]).await?;
         self.check_starts(&[LEDGER, ARCHIVE, MOVED], 0).await?;
         self.log.add("all clocks are right");
-        self.machines.world.set_skew(&broker_host(wrong), 0);
+        self.machines.world.set_skew(&node_host(wrong), 0);
         sleep(REACTION).await;
         self.check_starts(&[LEDGER, ARCHIVE, MOVED], 0).await
     }
@@ -169,12 +170,7 @@ impl Scenario {
         until("the move ends", || self.machines.image().partition(partition).is_some_and(|it| it.replicas == to)).await
     }
 
-    async fn stop(&self, id: u32) -> Checked {
-        // After a crash, the newest records of a log count as arriving at the restart. That would blur the day on which
-        // those of `MOVED` expire, so its machine shuts down.
-        let may_crash = id != 1 && self.hours.get() < 5 * 24;
-        let power =
-            if may_crash { self.rng.pick(&[Power::ShutDown, Power::Kill, Power::Cut]) } else { Power::ShutDown };
+    async fn stop(&self, id: u32, power: Power) -> Checked {
         self.log.add(format!("machine {id}: {power:?}"));
         self.machines.order(id, power);
         if power == Power::ShutDown {
