@@ -83,7 +83,7 @@ impl Clocks {
         self.offsets.lock().stated.remove(&broker);
     }
 
-    /// Returns the time to state to brokers. There is none until two are connected, unless the cluster `has_one_broker`.
+    /// Returns the time to state to brokers. That takes two connected ones, unless the cluster `has_one_broker`.
     pub(super) fn stated_time(&self, has_one_broker: bool) -> Option<TimeBounds> {
         let bounds = self.offsets.lock().bounds(self.wall.now_ms());
         (bounds.is_confirmed || has_one_broker).then_some(bounds)

@@ -120,7 +120,10 @@ pub(super) fn limits_text(topic: &TopicState) -> String {
 /// Returns whether a timestamp is from long before its record can have been written. Retention counts from the arrival
 /// of such a record, which the report does not have.
 fn is_backdated(report: &ClusterReport, topic: &TopicState, at: TimestampMs) -> bool {
-    let is_creation = |event: &&Event| matches!(&event.kind, EventKind::TopicCreated { topic: created, .. } if *created == topic.name);
+    let is_creation = |event: &&Event| match &event.kind {
+        EventKind::TopicCreated { topic: created, .. } => *created == topic.name,
+        _ => false,
+    };
     let created_at = report.image.events.iter().rev().find(is_creation).map(|event| event.at.get());
     at.get() < created_at.map_or(PLAUSIBLE_TIMESTAMP_MIN, |at| at - HOUR_MS)
 }

@@ -91,8 +91,9 @@ impl Partition {
         })
     }
 
-    /// Reads the records for a fetch that [`on_replica_fetch`](Self::on_replica_fetch) has taken, up to the end of their
-    /// segment, so that they have one time of arrival. Returns up to `max_bytes`, or one larger batch if `at_least_one` is set.
+    /// Reads the records for a fetch that [`on_replica_fetch`](Self::on_replica_fetch) has taken, up to the end of
+    /// their segment, so that they have one time of arrival. Returns up to `max_bytes`, or one larger batch if
+    /// `at_least_one` is set.
     pub(crate) fn replica_read(
         &self,
         fetch: &FollowerFetch,
