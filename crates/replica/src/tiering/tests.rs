@@ -329,7 +329,8 @@ async fn lose_newest_object(local_retention_ms: &str) -> Tiered {
     tiered.archive(batch_at(&["a"], 5)).await;
     tiered.configure(&[("local.retention.ms", local_retention_ms)]).await;
     tiered.append(batch_at(&["b"], 5)).await;
-    tiered.commit_until(|tiered| tiered.status().end.get() == 2).await;
+    let local_start = if local_retention_ms == "0" { 2 } else { 1 };
+    tiered.commit_until(|this| (this.status().end.get(), this.status().local_start.get()) == (2, local_start)).await;
     tiered.bucket.with_objects(|objects| objects.pop_last());
     tiered.restart().await
 }

@@ -64,6 +64,10 @@ impl DataServer {
     pub async fn start(config: BrokerConfig, disk: &SimDisk) -> (Self, LastRun, ReplicaEvents) {
         let env = Env::real();
         let (parts, last_run, events) = BrokerParts::open(config, &env, &disk.mount()).await.unwrap();
+        // Without the cluster's time nothing expires, and no controller states it here.
+        let now_ms = env.clock.now_ms();
+        let stated = highwater_replica::StatedTime { earliest_ms: now_ms, latest_ms: now_ms, is_confirmed: false };
+        parts.replicas.clock.cluster_time().set_from_heartbeat(Some(stated), now_ms);
         let ports = Ports::bind(&parts.config, &env).await.unwrap();
         let port = ports.clients.port();
         let internal_port = ports.nodes.port();

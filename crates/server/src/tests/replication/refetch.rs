@@ -24,6 +24,8 @@ async fn compacted_differently(replicas: &[u32], leader: u32) -> (Cluster, Topic
         cluster.start_node(*id, SimDisk::new(u64::from(*id)), never_compacts).await;
     }
     let configs = CONFIGS.map(|(name, value)| (name, if name == "min.insync.replicas" { "2" } else { value }));
+    // With this limit, the tombstone goes even in a pass that finds it at the end of the log.
+    let configs = [&configs[..], &[("max.compaction.lag.ms", "9000000000000")]].concat();
     let tp = tp(cluster.create_topic(1, replicas, &configs).await, 0);
     cluster.commit(1, tp, keyed("gone", Some("secret"))).await;
     cluster.commit(1, tp, keyed("gone", None)).await;

@@ -573,7 +573,7 @@ fn a_tombstone_in_the_active_segment_of_a_large_quiet_log_takes_effect() {
     (0..50).for_each(|n| _ = f.append(put(&[(&n.to_string(), "value")])));
     f.roll_and_commit();
     f.compact(0).unwrap().unwrap();
-    f.append(put(&[("7", "-")]));
+    f.append(put(&[("7", "-"), ("8", "last")]));
     // The log's owner rolls regularly, and compacts if a pass is overdue or half of the log is dirty.
     let mut passes = Vec::new();
     for now in (0..10_000).step_by(100) {
