@@ -3,7 +3,7 @@
 use highwater_client::{Client, QueueConfig};
 
 use super::*;
-use crate::tests::whole::start_with_config;
+use crate::tests::whole::start_with;
 
 #[tokio::test]
 async fn a_worker_that_creates_its_queue_gets_the_records_that_have_waited_for_it() {
@@ -17,7 +17,10 @@ async fn a_worker_that_creates_its_queue_gets_the_records_that_have_waited_for_i
 #[tokio::test]
 async fn retention_keeps_unread_and_dead_records_until_the_queue_has_finished_them() {
     let fake = Fake::start(1).await;
-    let node = start_with_config(&fake, 1, SimDisk::new(1), |config| config.settings.retention_interval_ms = 5).await;
+    let node = start_with(&fake, 1, SimDisk::new(1), |settings| {
+        (settings.internal_topics_replication_factor, settings.retention_interval_ms) = (1, 5);
+    })
+    .await;
     let fixture = Fixture::create_queue(fake, node).await;
     let client = Client::connect(format!("127.0.0.1:{}", fixture.node.handle.port())).await.unwrap();
     let admin = client.admin();
