@@ -62,7 +62,6 @@ pub use confirm::NewestVersion;
 pub use faults::ReplicaFaults;
 pub use last_run::{DataDirsError, LastRun};
 pub use log_moves::LogDirReplica;
-pub(crate) use queue_holds::Expired;
 #[cfg(test)]
 pub(crate) use queue_holds::tests::Coordinators;
 pub(crate) use read_backs::ReadBack;

@@ -90,6 +90,7 @@ pub use offsets::{FoundOffset, OFFSET_SEARCHES_PARALLEL_MAX, SearchDeadline};
 pub(crate) use producer_admission::SharedAdmissions;
 pub use repair::RepairHandle;
 pub(crate) use repair::RepairPlan;
+pub(crate) use retention::Expired;
 pub(crate) use role::Assignment;
 pub use snapshot::SnapshotReader;
 pub use subscription::{ChangedPartitions, PartitionChange, Subscription};

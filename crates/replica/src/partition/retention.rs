@@ -9,7 +9,22 @@ use highwater_storage::{DeletedSegment, LogError};
 use highwater_types::{Offset, TimestampMs, TopicConfig};
 
 use super::{DeferredWakeups, Partition};
-use crate::partitions::Expired;
+
+/// The records of a partition that exceed its retention.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Expired {
+    pub end: Offset,
+    /// The records below this offset do not wait for queues. At most `end`.
+    pub unconditional_end: Offset,
+    /// The `retention.ms` by which `end` was found.
+    pub retention_ms: Option<u64>,
+}
+
+impl Expired {
+    pub fn waits_for_queues(self) -> bool {
+        self.unconditional_end < self.end
+    }
+}
 
 /// The records that had expired at the time `now`, if `config` was in force.
 pub(crate) struct RetentionPlan {

@@ -19,6 +19,7 @@ use highwater_types::{GROUPS_TOPIC, Offset, TopicId, TopicPartition};
 use parking_lot::Mutex;
 
 use super::Partitions;
+use crate::partition::Expired;
 
 /// The lowest offset that a queue has not finished, for each partition that a queue reads.
 type QueueStarts = BTreeMap<TopicPartition, Offset>;
@@ -38,22 +39,6 @@ impl Default for QueueHolds {
     fn default() -> Self {
         let warnings = LogLimiter::every(Duration::from_secs(600));
         Self { find_starts: OnceLock::new(), held: Mutex::default(), warnings }
-    }
-}
-
-/// The records of a partition that exceed its retention.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Expired {
-    pub end: Offset,
-    /// The records below this offset do not wait for queues. At most `end`.
-    pub unconditional_end: Offset,
-    /// The `retention.ms` by which `end` was found.
-    pub retention_ms: Option<u64>,
-}
-
-impl Expired {
-    pub fn waits_for_queues(self) -> bool {
-        self.unconditional_end < self.end
     }
 }
 

@@ -6,8 +6,8 @@ use highwater_metadata::NewestObject;
 use highwater_types::{Offset, TimestampMs, TopicConfig};
 
 use super::task::{StepError, TierTask, new_backoff};
+use crate::partition::Expired;
 use crate::partition::{Activity, TierView};
-use crate::partitions::Expired;
 
 /// The result of a check in which nothing had expired. It saves calls to the bucket until something changes.
 struct Checked {

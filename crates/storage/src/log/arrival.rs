@@ -33,32 +33,36 @@ impl Log {
     /// Notes when the records from `from` on have arrived, which were just appended. `file_time` is the machine's wall
     /// clock. Without `arrived_at`, they count as arriving at the next [review](Self::review_arrivals).
     pub fn note_arrival(&mut self, from: Offset, arrived_at: Option<TimestampMs>, file_time: TimestampMs) {
-        if from >= self.active.end {
-            return;
-        }
-        let Some(arrived_at) = arrived_at else {
-            self.unknown_arrival_from = self.unknown_arrival_from.min(from);
-            return;
-        };
-        let is_file_time_wrong = arrived_at.get().abs_diff(file_time.get()) > FILE_TIME_ERROR_MS.unsigned_abs();
-        for segment in self.segments_with_records_from(from) {
-            segment.set_arrival(arrived_at);
-            if is_file_time_wrong {
-                self.store_arrival(segment);
+        self.checked(|log| {
+            if from >= log.active.end {
+                return;
             }
-        }
+            let Some(arrived_at) = arrived_at else {
+                log.unknown_arrival_from = log.unknown_arrival_from.min(from);
+                return;
+            };
+            let is_file_time_wrong = arrived_at.get().abs_diff(file_time.get()) > FILE_TIME_ERROR_MS.unsigned_abs();
+            for segment in log.segments_with_records_from(from) {
+                segment.set_arrival(arrived_at);
+                if is_file_time_wrong {
+                    log.store_arrival(segment);
+                }
+            }
+        });
     }
 
     /// Sets the arrival times that are unknown or in the future to `now`. Call it before retention, with a time that is
     /// known not to be too early.
     pub fn review_arrivals(&mut self, now: TimestampMs) {
-        let unknown_from = std::mem::replace(&mut self.unknown_arrival_from, Offset::MAX);
-        let limit = TimestampMs::new(now.get().saturating_add(ARRIVAL_TOLERANCE_MS));
-        let future = self.segments_with_records_from(Offset::ZERO).filter(|it| it.loaded_arrival() > Some(limit));
-        for segment in self.segments_with_records_from(unknown_from).chain(future) {
-            segment.set_arrival(now);
-            self.store_arrival(segment);
-        }
+        self.checked(|log| {
+            let unknown_from = std::mem::replace(&mut log.unknown_arrival_from, Offset::MAX);
+            let limit = TimestampMs::new(now.get().saturating_add(ARRIVAL_TOLERANCE_MS));
+            let future = log.segments_with_records_from(Offset::ZERO).filter(|it| it.loaded_arrival() > Some(limit));
+            for segment in log.segments_with_records_from(unknown_from).chain(future) {
+                segment.set_arrival(now);
+                log.store_arrival(segment);
+            }
+        });
     }
 
     /// Returns the arrival of the records from `offset` to the end of their segment.
@@ -84,8 +88,8 @@ impl Log {
     /// Starts a new segment if the `next` records of the leader begin one, and have arrived later than those before.
     /// In one segment, the earlier records would be kept for as long as the later ones.
     pub fn roll_with_leader(&mut self, next: SegmentArrival) -> Result<(), LogError> {
-        let Some(arrived_at) = next.arrived_at.filter(|_| next.begins_segment) else { return Ok(()) };
         self.checked(|log| {
+            let Some(arrived_at) = next.arrived_at.filter(|_| next.begins_segment) else { return Ok(()) };
             log.check_open()?;
             let is_earlier = |own: TimestampMs| own.get().saturating_add(ARRIVAL_TOLERANCE_MS) < arrived_at.get();
             if !log.arrival_at(log.active.end).arrived_at.is_some_and(is_earlier) {
