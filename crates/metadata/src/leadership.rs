@@ -1,4 +1,4 @@
-//! Who leads a partition, or what its election knows so far.
+//! The leader of a partition, or the state of its pending election.
 
 use highwater_types::{BrokerId, LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ impl From<Option<BrokerId>> for Leadership {
     }
 }
 
-/// What is known for the election of a partition that has no leader.
+/// The reports and requests for the election of a partition that has no leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PendingElection {
     /// An operator has asked for an unclean election, whatever the topic's policy.

@@ -55,7 +55,7 @@ impl ClusterImage {
         self.returned_brokers.get(&broker).copied().unwrap_or(MetadataVersion::ZERO)
     }
 
-    /// Returns whether the broker has been out of service at any time since the call began. Its client may then have
+    /// Returns whether the broker has been fenced at any time since the call began. Its client may then have
     /// given the request up, and have made other changes through another broker.
     pub fn was_left_behind(&self, origin: CallOrigin) -> bool {
         let process = self.broker(origin.broker).filter(|state| state.broker_epoch == origin.broker_epoch);

@@ -41,7 +41,7 @@ impl AppliedPosition {
     }
 }
 
-/// What this controller knows of leaders with another history.
+/// This controller's knowledge of leaders with another history.
 #[derive(Default)]
 pub(crate) struct Divergence {
     /// The last leader that has contradicted this controller. Its other messages, such as heartbeats, may not show it.

@@ -57,7 +57,7 @@ pub(crate) enum Assurance {
     CaughtUp,
 }
 
-/// What the brokers have stated since this controller started. Clones share their state.
+/// The statements of brokers since this controller started. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Witnesses {
     applied: AppliedState,

@@ -14,7 +14,7 @@ use highwater_metadata::{ACCESS_LEASE, BrokerState, BrokerStatus, ClusterImage};
 use highwater_types::{BrokerId, MetadataVersion};
 use tokio::time::Instant;
 
-/// What the active controller knows about the leases of brokers.
+/// The active controller's view of the leases of brokers.
 #[derive(Default)]
 pub(super) struct Revocations {
     /// When each broker has last asked to have its metadata confirmed.
