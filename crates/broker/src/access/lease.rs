@@ -47,7 +47,8 @@ impl AccessLease {
     }
 
     /// Notes that `voucher` has this broker as unfenced, in response to a ping from the time `asked`. This broker must
-    /// be unfenced in `image`, because it counts toward the majority itself.
+    /// be unfenced in `image`, because it counts toward the majority itself. It is never a majority alone, because it
+    /// can't know whether others have joined.
     pub(crate) fn note_voucher(&self, voucher: BrokerId, asked: Instant, image: &ClusterImage) {
         let mut vouchers = self.vouchers.lock();
         vouchers.insert(voucher, asked);
@@ -66,15 +67,10 @@ impl AccessControl {
         &self.lease
     }
 
-    /// Returns whether this broker is a majority by itself.
-    pub(crate) fn is_only_broker(&self) -> bool {
-        self.images.get().is_none_or(|images| images.borrow().brokers.len() <= 1)
-    }
-
     /// Fails if `user` is subject to ACLs, and those of this broker may be outdated. Clients retry at the error.
     pub fn check_lease(&self, user: &Principal) -> Result<(), RequestError> {
         let is_held = || !self.lease.remaining().is_zero();
-        if !self.is_enabled() || is_held() || self.super_users.contains(user) || self.is_only_broker() {
+        if !self.is_enabled() || is_held() || self.super_users.contains(user) {
             return Ok(());
         }
         let message = format!(

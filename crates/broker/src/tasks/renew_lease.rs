@@ -22,7 +22,7 @@ pub(crate) async fn run(access: Arc<AccessControl>, link: ClusterLink) {
     loop {
         if access.is_enabled() && access.lease().remaining() < RENEW_BELOW {
             let asked = Instant::now();
-            if access.is_only_broker() || matches!(timeout(ACCESS_LEASE, link.catch_up()).await, Ok(Ok(()))) {
+            if matches!(timeout(ACCESS_LEASE, link.catch_up()).await, Ok(Ok(()))) {
                 access.lease().renew(asked);
             }
         }

@@ -7,8 +7,11 @@
 //! So a broker that lacks the change is harmless once it is fenced, half of the brokers know that, and its last lease
 //! is over. Example: broker 3 of three is paused at 0 s, and fenced at 3 s. Brokers 1 and 2 apply that at once, so it
 //! can't find a majority. A revocation succeeds at 6 s. Further ones need not wait while broker 3 stays fenced.
+//!
+//! A broker counts the majority among the brokers that it knows. If brokers 2 and 3 are cut off together, they stay a
+//! majority to each other however many brokers join afterwards.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_metadata::{ACCESS_LEASE, BrokerState, BrokerStatus, ClusterImage};
 use highwater_types::{BrokerId, MetadataVersion};
@@ -20,6 +23,8 @@ pub(super) struct Revocations {
     /// When each broker has last asked to have its metadata confirmed.
     confirmations: BTreeMap<BrokerId, Instant>,
     absences: BTreeMap<BrokerId, Absence>,
+    /// The registered brokers in the last version that each broker is known to have caught up with.
+    known_brokers: BTreeMap<BrokerId, BTreeSet<BrokerId>>,
 }
 
 /// A committed change of users or ACLs.
@@ -36,13 +41,21 @@ struct Absence {
     returned_in: MetadataVersion,
     /// A version in which the broker is fenced.
     fenced_in: MetadataVersion,
-    /// The time since which half of the brokers have that version.
+    /// The time since which too few brokers lack that version to give this one a lease.
     known_since: Option<Instant>,
 }
 
 impl Revocations {
     pub(super) fn note_confirmation(&mut self, broker: BrokerId, now: Instant) {
         self.confirmations.insert(broker, now);
+    }
+
+    /// Notes that `broker` has applied `image`.
+    pub(super) fn note_caught_up(&mut self, broker: BrokerId, image: &ClusterImage) {
+        let known = self.known_brokers.entry(broker).or_default();
+        if !known.iter().eq(image.brokers.keys()) {
+            *known = image.brokers.keys().copied().collect();
+        }
     }
 
     /// Begins to follow a change. Call it after `version` is committed.
@@ -65,9 +78,12 @@ impl Revocations {
         let mut outdated = Vec::new();
         for broker in image.brokers.values().filter(|broker| !has(broker, revocation.version)) {
             let has_no_lease = broker.fenced && {
+                let known = self.known_brokers.get(&broker.id).into_iter().flatten();
+                let known = known.filter(|id| image.brokers.contains_key(id)).count();
                 let absence = self.absence_of(broker, image);
-                let informed = image.brokers.values().filter(|other| has(other, absence.fenced_in)).count();
-                if informed * 2 >= image.brokers.len() {
+                let uninformed = image.brokers.values().filter(|other| !has(other, absence.fenced_in)).count();
+                // No broker vouches for itself alone.
+                if uninformed <= (known / 2).max(1) {
                     absence.known_since.get_or_insert(now);
                 }
                 absence.known_since.is_some_and(is_over)
@@ -94,6 +110,7 @@ impl Revocations {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::RangeInclusive;
     use std::time::Duration;
 
     use highwater_metadata::{KnownMetadata, NodeCommand, Registration, decide};
@@ -116,26 +133,33 @@ mod tests {
             let (image, revocations) = Default::default();
             let mut cluster = Self { image, revocations, connected: connected.to_vec() };
             cluster.run(NodeCommand::CreateCluster { cluster_id: None });
-            for id in 1..=3 {
-                cluster.run(NodeCommand::RegisterBroker(Registration {
-                    broker: BrokerId::new(id),
-                    incarnation: IncarnationId::from_u128(id.into()),
-                    cluster_id: None,
-                    client_endpoint: HostPort::new("127.0.0.1", 1),
-                    internal_endpoint: HostPort::new("127.0.0.1", 1),
-                    listeners: Vec::new(),
-                    partitions_max: None,
-                    feature_level: FeatureLevel::SUPPORTED,
-                    rack: None,
-                    clean_shutdown: false,
-                    previous_broker_epoch: BrokerEpoch::NONE,
-                    data_dir_lock: None,
-                    data_dirs: Default::default(),
-                    known_metadata: KnownMetadata::default(),
-                }));
-                cluster.set_fenced(id, false);
-            }
+            (1..=3).for_each(|id| cluster.join(id));
+            cluster.catch_up(1..=3);
             cluster
+        }
+
+        fn join(&mut self, id: u32) {
+            self.run(NodeCommand::RegisterBroker(Registration {
+                broker: BrokerId::new(id),
+                incarnation: IncarnationId::from_u128(id.into()),
+                cluster_id: None,
+                client_endpoint: HostPort::new("127.0.0.1", 1),
+                internal_endpoint: HostPort::new("127.0.0.1", 1),
+                listeners: Vec::new(),
+                partitions_max: None,
+                feature_level: FeatureLevel::SUPPORTED,
+                rack: None,
+                clean_shutdown: false,
+                previous_broker_epoch: BrokerEpoch::NONE,
+                data_dir_lock: None,
+                data_dirs: Default::default(),
+                known_metadata: KnownMetadata::default(),
+            }));
+            self.set_fenced(id, false);
+        }
+
+        fn catch_up(&mut self, brokers: RangeInclusive<u32>) {
+            brokers.for_each(|id| self.revocations.note_caught_up(BrokerId::new(id), &self.image));
         }
 
         fn run(&mut self, command: NodeCommand) {
@@ -187,6 +211,20 @@ mod tests {
         cluster.set_fenced(3, true);
         assert_eq!(cluster.outdated(now), [2, 3]);
         assert_eq!(cluster.outdated(now + ACCESS_LEASE * 10), [2, 3]);
+    }
+
+    #[test]
+    fn brokers_that_join_count_only_against_fenced_brokers_that_know_them() {
+        for (caught_up, expected) in [(4..=5, vec![2, 3]), (1..=5, vec![])] {
+            let mut cluster = Cluster::new(&[1, 4, 5]);
+            let now = Instant::now();
+            (4..=5).for_each(|id| cluster.join(id));
+            cluster.catch_up(caught_up);
+            cluster.set_fenced(2, true);
+            cluster.set_fenced(3, true);
+            assert_eq!(cluster.outdated(now), [2, 3]);
+            assert_eq!(cluster.outdated(now + ACCESS_LEASE), expected);
+        }
     }
 
     #[test]

@@ -83,6 +83,10 @@ impl BrokerSession {
                         self.wants_shutdown |= heartbeat.wants_shutdown;
                         self.applied_versions.note(self.broker, self.broker_epoch, heartbeat.metadata_version);
                         let broker = self.broker;
+                        let image = self.applied.image();
+                        if heartbeat.metadata_version >= image.version {
+                            self.applied_versions.revocations().note_caught_up(broker, &image);
+                        }
                         let connection = self.connection;
                         let heartbeat = Box::new(heartbeat);
                         self.proposals.send_event(SessionEvent::Heartbeat { broker, connection, heartbeat });

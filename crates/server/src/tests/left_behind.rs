@@ -129,3 +129,13 @@ async fn users_are_served_only_while_the_controllers_or_most_brokers_vouch_for_t
     eventually(|| api.access.check_lease(&Principal::anonymous()).is_ok()).await;
     assert_eq!(node.read(tp).await, ["a"]);
 }
+
+#[tokio::test]
+async fn the_only_broker_of_a_cluster_needs_the_controllers_for_its_lease() {
+    let fake = Fake::start(1).await;
+    let node = start_secured(&fake, 1).await;
+    let has_lease = || node.handle.api().access.check_lease(&Principal::anonymous()).is_ok();
+    eventually(has_lease).await;
+    fake.set_active(None);
+    eventually(|| !has_lease()).await;
+}
