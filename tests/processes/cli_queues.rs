@@ -105,8 +105,7 @@ fn create_can_be_repeated_and_takes_nothing_over(at: &str) {
     succeeds(at, "queue delete plain", "");
     fails(at, "queue describe plain", "", 1);
     let created = json(&succeeds(at, "queue create plain --topic jobs -o json", ""));
-    let defaults = r#"{"share.auto.offset.reset": "earliest",
-        "errors.deadletterqueue.topic.name": "dlq.plain", "errors.deadletterqueue.copy.record.enable": "true"}"#;
+    let defaults = r#"{"share.auto.offset.reset": "earliest", "errors.deadletterqueue.topic.name": "dlq.plain"}"#;
     assert_eq!(created["configs"], json(defaults));
 }
 

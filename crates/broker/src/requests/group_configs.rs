@@ -51,7 +51,8 @@ impl AdminRequests {
         for key in unset.iter().filter(|key| !stored.contains_key(*key) || is_origin_key(key)) {
             group_config(key).map_err(invalid_config)?;
         }
-        let turns_copies_on = set.get(COPY_RECORD_KEY).is_some_and(|value| value == "true");
+        let turns_copies_on = set.get(COPY_RECORD_KEY).is_some_and(|value| value == "true")
+            || (unset.contains(COPY_RECORD_KEY) && stored.get(COPY_RECORD_KEY).is_some_and(|value| value == "false"));
         let kept = stored.get(DEAD_LETTER_TOPIC_KEY).filter(|_| !unset.contains(DEAD_LETTER_TOPIC_KEY));
         let topic = set.get(DEAD_LETTER_TOPIC_KEY).or(kept.filter(|_| turns_copies_on));
         if let Some(topic) = topic.filter(|topic| !topic.is_empty()) {

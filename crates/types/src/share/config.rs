@@ -98,7 +98,7 @@ impl Default for ShareConfig {
             heartbeat_interval: None,
             dead_letter_topic: None,
             drops_dead_records: false,
-            copies_dead_letters: false,
+            copies_dead_letters: true,
             ordering: ShareOrdering::None,
             backoff: Duration::from_secs(1),
             backoff_max: Duration::from_secs(60),

@@ -70,7 +70,7 @@ macro_rules! group_config_keys {
 }
 
 group_config_keys! {
-    COPY_RECORD_KEY, Boolean, "false", "true or false",
+    COPY_RECORD_KEY, Boolean, "true", "true or false",
         "whether a dead letter has the key, value and headers of its record, or only a reference to it";
     DEAD_LETTER_TOPIC_KEY, String, "", "the name of a topic that begins with \"dlq.\"",
         "dead-letter topic for records that are rejected or reach the delivery limit; if it is not set, the queue \
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn each_key_sets_its_own_field() {
         let parsed = parse(&[
-            (COPY_RECORD_KEY, "true"),
+            (COPY_RECORD_KEY, "false"),
             (DEAD_LETTER_TOPIC_KEY, "dlq.billing"),
             (START, "by_duration:PT1H"),
             (DELIVERY_COUNT_LIMIT, "8"),
@@ -345,7 +345,7 @@ mod tests {
             heartbeat_interval: Some(Duration::from_millis(200)),
             dead_letter_topic: TopicName::new("dlq.billing").ok(),
             drops_dead_records: false,
-            copies_dead_letters: true,
+            copies_dead_letters: false,
             ordering: ShareOrdering::Key,
             backoff: Duration::from_secs(3),
             backoff_max: Duration::from_secs(4),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use highwater_client::{Admin, AdminError, Client, ConfigEntry, ErrorCode, GroupAlteration, NewTopic, TopicName};
 use highwater_types::share::dead_letter::{TOPIC_PREFIX, default_topic};
-use highwater_types::share::{DEAD_LETTER_TOPIC_KEY, ShareConfig};
+use highwater_types::share::{COPY_RECORD_KEY, DEAD_LETTER_TOPIC_KEY, ShareConfig};
 use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX};
 use serde::Serialize;
 
@@ -19,7 +19,6 @@ use crate::output::{OutputArgs, format_facts, print_message};
 pub const START_KEY: &str = "share.auto.offset.reset";
 const BACKOFF_KEY: &str = "share.redelivery.backoff.ms";
 const BACKOFF_MAX_KEY: &str = "share.redelivery.backoff.max.ms";
-const COPIES_DEAD_LETTERS_KEY: &str = "errors.deadletterqueue.copy.record.enable";
 /// The room in a dead letter for the headers that the broker adds.
 const ADDED_HEADERS_BYTES: u64 = 4 << 10;
 
@@ -112,10 +111,10 @@ impl ConfigArgs {
         Ok(configs)
     }
 
-    /// Sets and unsets configs of a queue that reads `topics`. With --dead-letters, it also creates that topic, and
-    /// turns on copies unless `current` or `set` decide about them. Returns all configs that are then set.
+    /// Sets and unsets configs of a queue that reads `topics`. With --dead-letters, it also creates that topic.
+    /// Returns all configs that are then set.
     pub async fn apply(&self, client: &Client, change: ConfigChange<'_>) -> Outcome<Configs> {
-        let ConfigChange { queue, topics, mut current, mut set, unset, is_dry_run } = change;
+        let ConfigChange { queue, topics, mut current, set, unset, is_dry_run } = change;
         if let Some(name) =
             set.get(DEAD_LETTER_TOPIC_KEY).filter(|name| topics.iter().any(|topic| topic.as_str() == *name))
         {
@@ -128,11 +127,6 @@ impl ConfigArgs {
             let alteration = set.iter().fold(GroupAlteration::new(), |all, (name, value)| all.set(name, value));
             unset.iter().fold(alteration, GroupAlteration::unset).validate_only(is_check)
         };
-        let decides_copies =
-            current.contains_key(COPIES_DEAD_LETTERS_KEY) || unset.iter().any(|name| name == COPIES_DEAD_LETTERS_KEY);
-        if self.dead_letters.is_some() && !decides_copies {
-            set.entry(COPIES_DEAD_LETTERS_KEY.to_owned()).or_insert_with(|| "true".to_owned());
-        }
         let is_kept =
             !set.contains_key(DEAD_LETTER_TOPIC_KEY) && !unset.iter().any(|name| name == DEAD_LETTER_TOPIC_KEY);
         let kept = ShareConfig::parse_lenient(&current).dead_letter_topic.filter(|_| is_kept);
@@ -169,7 +163,7 @@ impl ConfigArgs {
 fn warn_of_unused_configs(set: &Configs, config: &ShareConfig) {
     for (name, is_unused, reason) in [
         (BACKOFF_MAX_KEY, config.backoff.is_zero(), "without --backoff"),
-        (COPIES_DEAD_LETTERS_KEY, config.dead_letter_topic.is_none(), "without --dead-letters"),
+        (COPY_RECORD_KEY, config.dead_letter_topic.is_none(), "without --dead-letters"),
     ] {
         if is_unused && set.contains_key(name) {
             print_message(format!("warning: {name} has no effect {reason}"));

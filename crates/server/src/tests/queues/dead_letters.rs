@@ -28,7 +28,7 @@ impl Fixture {
         let fixture = Self::create_queue(fake, node).await;
         fixture.allow_alice((Operation::AlterConfigs, ResourceType::Group, GROUP)).await;
         fixture.allow_alice((Operation::Write, ResourceType::Topic, TOPIC)).await;
-        fixture.alter_as_alice(&[(DEAD_LETTER_TOPIC_KEY, TOPIC), (COPY_RECORD_KEY, "true")], &[]).await.unwrap();
+        fixture.alter_as_alice(&[(DEAD_LETTER_TOPIC_KEY, TOPIC)], &[]).await.unwrap();
         (fixture, dead_letters)
     }
 
@@ -87,6 +87,29 @@ async fn a_dead_letter_waits_until_its_owner_may_read_the_original() {
 
     fixture.allow_alice((Operation::Read, ResourceType::Topic, "t")).await;
     eventually(|| fixture.end_of(dead_letters) == 1).await;
+}
+
+#[tokio::test]
+async fn a_dead_letter_has_the_value_of_its_record_by_default() {
+    let (fixture, dead_letters) = Fixture::with_dead_letters_of_alice().await;
+    fixture.allow_alice((Operation::Read, ResourceType::Topic, "t")).await;
+    allow(&fixture.fake, &fixture.node, Operation::Read, ResourceType::Topic, TOPIC).await;
+    let _session = fixture.reject("job").await;
+    eventually(|| fixture.end_of(dead_letters) == 1).await;
+    assert_eq!(fixture.node.read(dead_letters).await, ["job"]);
+}
+
+#[tokio::test]
+async fn whoever_resets_the_copies_to_their_default_needs_the_dead_letter_topic() {
+    let (fixture, _) = Fixture::with_dead_letters_of_alice().await;
+    fixture.alter_as_alice(&[(COPY_RECORD_KEY, "false")], &[]).await.unwrap();
+    let permission = (Operation::AlterConfigs, ResourceType::Group, GROUP);
+    allow_user(&fixture.fake, &fixture.node, Principal::user("bob"), permission).await;
+    let (group, unset) = (GroupId::new(GROUP).unwrap(), [COPY_RECORD_KEY.to_owned()].into());
+    let change = AlterGroupConfigs { group, set: [].into(), unset, validate_only: false };
+    let bob = Caller::local().acting_for(identity("bob"));
+    let altered = soon(fixture.node.handle.api().admin.alter_group_configs(&bob, change)).await;
+    assert_eq!(altered.map_err(|error| error.code), Err(ErrorCode::TopicNotAuthorized));
 }
 
 #[tokio::test]
