@@ -228,7 +228,7 @@ topic_config_keys! {
     "min.insync.replicas", "2", "a whole number from 1 to 32",
         "minimum ISR size for writes with acks=all; capped at the replication factor";
     "retention.ms", "604800000", "-1 (forever) or a whole number of milliseconds",
-        "a segment is deleted once its newest record has this age";
+        "a segment is deleted once its newest timestamp and the arrival of its last record have this age";
     "retention.bytes", "-1", "-1 (no limit) or a whole number of bytes",
         "the oldest segments are deleted while a partition is larger than this";
     "retention.queue.wait.max.ms", "-1", "-1 (no limit) or a whole number of milliseconds",
@@ -267,7 +267,8 @@ topic_config_keys! {
     "remote.storage.enable", "false", "true or false",
         "whether records are uploaded to the bucket (tiered storage); not for compacted topics";
     "local.retention.ms", "-2", "-2 or -1 (as retention.ms), or a whole number of milliseconds",
-        "with remote.storage.enable: an uploaded segment is deleted locally once its newest record has this age";
+        "with remote.storage.enable: an uploaded segment is deleted locally once it has this age, counted as for \
+         retention.ms";
     "local.retention.bytes", "-2", "-2 or -1 (as retention.bytes), or a whole number of bytes",
         "with remote.storage.enable: the oldest uploaded segments are deleted locally while a replica exceeds this \
          size";

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::{StreamExt as _, stream};
 use highwater_metadata::{AdminCommand, Catalog, CatalogTopic, RestoredHistory, TierState, TopicOrigin, TopicRestore};
 use highwater_types::backup::{BackedUpRecords, RestoreOptions, RestoredTopic, TakeOverOptions};
-use highwater_types::{ErrorCode, RequestError, TimestampMs, TopicConfig, utc};
+use highwater_types::{DEFAULT_REPLICATION_FACTOR, ErrorCode, FeatureLevel, RequestError, TimestampMs, TopicConfig, utc};
 
 use super::catalogs::FoundCatalog;
 use super::records::RecordSearch;
@@ -228,6 +228,11 @@ impl BackupContext {
             warnings.push(format!(
                 "{name} has replication factor {brokers} instead of {old}, because there are too few brokers"
             ));
+        }
+        // The default factor, 0, follows the growth of a small cluster.
+        let is_capped = restore.replication_factor == brokers && brokers < DEFAULT_REPLICATION_FACTOR;
+        if options.replication_factor.is_none() && is_capped && image.feature_level >= FeatureLevel::V0_8 {
+            restore.replication_factor = 0;
         }
         if records == BackedUpRecords::Tiered {
             if !options.own && !source.is_own && topic.deleted_at.is_some() {

@@ -7,7 +7,7 @@ use clap::Args;
 use highwater_client::{Admin, AdminError, Client, ConfigEntry, ErrorCode, GroupAlteration, NewTopic, TopicName};
 use highwater_types::share::dead_letter::{TOPIC_PREFIX, default_topic};
 use highwater_types::share::{COPY_RECORD_KEY, DEAD_LETTER_TOPIC_KEY, ShareConfig};
-use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX};
+use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, DEFAULT_REPLICATION_FACTOR};
 use serde::Serialize;
 
 use super::require_queue;
@@ -189,8 +189,10 @@ fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName]) -
     let metadata = client.metadata();
     let sources = || sources.iter().filter_map(|name| metadata.topic(name.as_str()));
     let replicas = sources().map(|topic| topic.replication_factor()).max().unwrap_or(0);
-    let topic =
-        NewTopic::new(name.as_str(), 1, u32::try_from(replicas).unwrap_or(0)).config(ACCEPTS_DEAD_LETTERS_KEY, "true");
+    // The default factor, 0, follows the growth of a small cluster.
+    let is_capped = replicas == metadata.brokers().count() && replicas < DEFAULT_REPLICATION_FACTOR as usize;
+    let replicas = if is_capped { 0 } else { u32::try_from(replicas).unwrap_or(0) };
+    let topic = NewTopic::new(name.as_str(), 1, replicas).config(ACCEPTS_DEAD_LETTERS_KEY, "true");
     let largest = sources().map(|topic| topic.batch_bytes_max() as u64).max().unwrap_or(0);
     let bytes_max = (largest + ADDED_HEADERS_BYTES).min(BATCH_BYTES_MAX.into());
     let mut topic = topic.config("max.message.bytes", bytes_max.to_string());
