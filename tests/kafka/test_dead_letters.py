@@ -1,9 +1,12 @@
 """Jobs of a queue are neither lost nor mixed up by a restore, an unclean election, a reset, or a killed worker."""
 
+import base64
+import os
+
 import confluent_kafka
 import pytest
 
-from backups import TIERED, attempt, create, next_catalog, restore, running, values
+from backups import TIERED, attempt, create, finding, next_catalog, restore, running, values
 from clients import Confluent, Record
 from cluster import SOON_S, until
 
@@ -70,6 +73,20 @@ def test_a_reset_and_a_deletion_ask_before_they_drop_unwritten_dead_letters(clus
     attempt(cluster, "queue", "work", "pending", "--max", 1, "--", "false")
     for command in (["reset-offsets", "pending", "--topic", "pending", "--to", "end"], ["delete", "pending"]):
         assert "drops 1 dead letter" in attempt(cluster, "queue", *command).stderr
+
+
+def test_a_job_that_does_not_fit_into_a_dead_letter_waits_for_a_higher_limit(cluster):
+    create(cluster, "oversized")
+    cluster.command("queue", "create", "oversized", "-t", "oversized", "--attempts", 1)
+    cluster.command("topic", "alter", "dlq.oversized", "-c", "max.message.bytes=2048")
+    large = base64.b64encode(os.urandom(4096)).decode()
+    for value in (large, "small"):
+        cluster.command("produce", "oversized", "--value", value)
+    attempt(cluster, "queue", "work", "oversized", "--max", 2, "--", "false")
+    until("the small dead letter", lambda: values(cluster, "dlq.oversized") == ["small"])
+    until("the reason", lambda: "raise max.message.bytes" in finding(cluster, "dead_letters_rejected"))
+    cluster.command("topic", "alter", "dlq.oversized", "-c", "max.message.bytes=100000")
+    until("the large dead letter", lambda: values(cluster, "dlq.oversized") == ["small", large])
 
 
 def test_a_queue_of_committed_records_does_not_begin_within_a_transaction(cluster):

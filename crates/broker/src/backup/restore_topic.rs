@@ -5,7 +5,9 @@ use std::sync::Arc;
 use futures::{StreamExt as _, stream};
 use highwater_metadata::{AdminCommand, Catalog, CatalogTopic, RestoredHistory, TierState, TopicOrigin, TopicRestore};
 use highwater_types::backup::{BackedUpRecords, RestoreOptions, RestoredTopic, TakeOverOptions};
-use highwater_types::{DEFAULT_REPLICATION_FACTOR, ErrorCode, FeatureLevel, RequestError, TimestampMs, TopicConfig, utc};
+use highwater_types::{
+    DEFAULT_REPLICATION_FACTOR, ErrorCode, FeatureLevel, RequestError, TimestampMs, TopicConfig, utc,
+};
 
 use super::catalogs::FoundCatalog;
 use super::records::RecordSearch;

@@ -1,11 +1,13 @@
 //! Writes the dead letters of a share-partition (KIP-1191).
 //!
 //! A record is finished only after its dead letter is committed. A failed write is retried forever, so a dead letter
-//! can arrive twice, and is never dropped (Q6).
+//! can arrive twice, and is never dropped (Q6). A record that does not fit into a dead letter stays unfinished, so that
+//! retention keeps it, and the letters behind it are written.
 //!
 //! Dead letters are written for their owner, who has set the dead-letter topic. They wait while the owner lacks `Read`
 //! on the original's topic or `Write` on the dead-letter topic, and count against the owner's `producer_byte_rate`.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -18,9 +20,11 @@ use highwater_replica::partition::PartitionError;
 use highwater_security::{ClientIdentity, Operation, QuotaKey, ResourceType};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::share::{
-    COPIED_BY_KEY, DEAD_LETTER_OWNER_KEY, DEAD_LETTER_TOPIC_KEY, DELIVER_AT_HEADER, dead_letter,
+    COPIED_BY_KEY, COPY_RECORD_KEY, DEAD_LETTER_OWNER_KEY, DEAD_LETTER_TOPIC_KEY, DELIVER_AT_HEADER, dead_letter,
 };
-use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, ErrorCode, IsolationLevel, PartitionId, RequestError, TopicPartition};
+use highwater_types::{
+    ACCEPTS_DEAD_LETTERS_KEY, ErrorCode, IsolationLevel, Offset, PartitionId, RequestError, TopicPartition,
+};
 
 use super::batches::Span;
 use super::led::LedSharePartition;
@@ -31,23 +35,53 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 /// The most dead letters in one write, and the size from which it takes no more.
 const LETTERS_MAX: usize = 500;
 const WRITE_BYTES: usize = 1 << 20;
+/// The room in a dead letter for the headers that describe it.
+const ADDED_HEADERS_MAX: usize = 16;
+
+/// What an attempt to write dead letters has achieved.
+#[derive(Default)]
+struct Attempt {
+    committed: Vec<Offset>,
+    oversized: Vec<Offset>,
+}
 
 impl LedSharePartition {
     pub(super) async fn write_dead_letters(&self) -> ! {
         let mut pause = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
+        // The records that do not fit into a dead letter of `limit` bytes.
+        let (mut oversized, mut limit) = (BTreeSet::new(), None);
         loop {
-            let due = self.update(|loaded| loaded.queue.dead_letters().take(LETTERS_MAX).collect::<Vec<_>>());
+            let current_limit = self.copy_bytes_max();
+            if std::mem::replace(&mut limit, current_limit) != current_limit {
+                oversized.clear();
+            }
+            let due = self.update(|loaded| {
+                let is_untried = |letter: &DeadLetter| !oversized.contains(&letter.offset);
+                let due: Vec<_> = loaded.queue.dead_letters().filter(is_untried).take(LETTERS_MAX).collect();
+                if due.is_empty() {
+                    loaded.dead_letter_error = loaded.queue.dead_letters().next().map(describe_oversized);
+                }
+                due
+            });
             let Some(due) = due.filter(|due| !due.is_empty()) else {
-                self.dead_letters_due.notified().await;
+                if oversized.is_empty() {
+                    self.dead_letters_due.notified().await;
+                } else {
+                    // Nothing tells this task that the dead-letter topic's limit has changed.
+                    tokio::time::sleep(RETRY_MAX).await;
+                }
                 continue;
             };
-            let (written, error) = match self.write(&due).await {
-                Ok(written) => (written, None),
-                Err(_) if mutation::is_on(Mutation::FinishedBeforeDeadLetter) => (due.len(), None),
-                Err(error) => (0, Some(error.message)),
+            let (attempt, error) = match self.write(&due).await {
+                Ok(attempt) => (attempt, None),
+                Err(_) if mutation::is_on(Mutation::FinishedBeforeDeadLetter) => {
+                    (Attempt { committed: due.iter().map(|letter| letter.offset).collect(), oversized: vec![] }, None)
+                }
+                Err(error) => (Attempt::default(), Some(error.message)),
             };
+            oversized.extend(&attempt.oversized);
             self.update(|loaded| {
-                due[..written].iter().for_each(|letter| loaded.queue.on_dead_letter_written(letter.offset));
+                attempt.committed.iter().for_each(|offset| loaded.queue.on_dead_letter_written(*offset));
                 loaded.dead_letter_error.clone_from(&error);
             });
             let Some(error) = error else {
@@ -63,9 +97,16 @@ impl LedSharePartition {
         }
     }
 
-    /// Writes the first of the `letters`, and returns their number once they are committed. Returns 0 after a wait
-    /// for the owner's quota.
-    async fn write(&self, letters: &[DeadLetter]) -> Result<usize, RequestError> {
+    /// Returns the largest size of a dead letter with a copy. `None`: the queue writes no copies.
+    fn copy_bytes_max(&self) -> Option<u32> {
+        let config = self.config();
+        let name = config.dead_letter_topic.filter(|_| config.copies_dead_letters)?;
+        Some(self.shares.partitions().image().topic_by_name(name.as_str())?.config().max_message_bytes)
+    }
+
+    /// Writes the first of the `letters`, and returns once they are committed. Writes none after a wait for the owner's
+    /// quota.
+    async fn write(&self, letters: &[DeadLetter]) -> Result<Attempt, RequestError> {
         let config = self.config();
         let image = self.shares.partitions().image();
         let tp = self.partition.tp();
@@ -89,19 +130,26 @@ impl LedSharePartition {
         let wait = self.charge_owner(owner.as_ref(), 0);
         if !wait.is_zero() {
             tokio::time::sleep(wait.min(RETRY_MAX)).await;
-            return Ok(0);
+            return Ok(Attempt::default());
         }
         let bytes_max = target_config.max_message_bytes as usize;
         // One batch for each letter, so that none is too large because of the others.
         let mut batches = Vec::new();
-        let mut count = 0;
+        let mut attempt = Attempt::default();
         let mut invalid = None;
         let mut add = |original: Option<Record>| {
-            match self.encode_within(bytes_max, source, &letters[count], original.as_ref()) {
-                Ok(batch) => batches.extend_from_slice(&batch),
-                Err(error) => invalid = Some(error),
+            let letter = &letters[attempt.committed.len() + attempt.oversized.len()];
+            match self.encode_within(bytes_max, source, letter, original.as_ref()) {
+                Ok(Some(batch)) => {
+                    batches.extend_from_slice(&batch);
+                    attempt.committed.push(letter.offset);
+                }
+                Ok(None) => attempt.oversized.push(letter.offset),
+                Err(error) => {
+                    invalid = Some(error);
+                    return ControlFlow::Break(());
+                }
             }
-            count += 1;
             if batches.len() < WRITE_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
         let read = if config.copies_dead_letters {
@@ -109,9 +157,7 @@ impl LedSharePartition {
             let offsets = letters.iter().map(|letter| letter.offset);
             let add_copy = |offset, span: Option<&Span>| {
                 let cut = span.and_then(|span| Some(span.batch.as_ref()?.cut(&[offset])));
-                let original = cut.and_then(|cut| Batch::from_bytes(cut).ok()?.records(limit_bytes).ok()?.next()?.ok());
-                // A dead letter adds headers, and must stay within the limit.
-                add(original.filter(|original| original.headers.len() <= highwater_record::HEADERS_MAX as usize / 2))
+                add(cut.and_then(|cut| Batch::from_bytes(cut).ok()?.records(limit_bytes).ok()?.next()?.ok()))
             };
             self.read_each(offsets, IsolationLevel::ReadUncommitted, add_copy).await
         } else {
@@ -120,12 +166,15 @@ impl LedSharePartition {
         };
         let read = read.and(invalid.map_or(Ok(()), |error| Err(PartitionError::Batch(error))));
         read.map_err(|error| self.shares.partition_error(&error))?;
+        if batches.is_empty() {
+            return Ok(attempt);
+        }
         let partition = PartitionId::new(tp.partition.get() % target.partitions.len().max(1) as u32);
         self.charge_owner(owner.as_ref(), batches.len());
         let appended = self.append_dead_letters(TopicPartition::new(target.id, partition), batches.into()).await;
         appended
             .map_err(|error| RequestError { message: format!("{name}/{partition}: {}", error.message), ..error })?;
-        Ok(count)
+        Ok(attempt)
     }
 
     /// Returns the owner of the dead letters, if they have one. Fails if the owner may not copy from `source` to
@@ -162,31 +211,32 @@ impl LedSharePartition {
             .map_or(Duration::ZERO, |client| client.charge(QuotaKey::ProducerByteRate, bytes, self.shares.clock.now()))
     }
 
-    /// Returns the batch of one dead letter. If a copy of the `original` has more than `bytes_max` even when it is
-    /// compressed, the dead letter has only the added headers, and says so.
+    /// Returns the batch of one dead letter. `None`: a copy of the `original` has too many headers, or more than
+    /// `bytes_max` even when it is compressed.
     fn encode_within(
         &self,
         bytes_max: usize,
         source: &TopicState,
         letter: &DeadLetter,
         original: Option<&Record>,
-    ) -> Result<Bytes, BatchError> {
+    ) -> Result<Option<Bytes>, BatchError> {
         let reason = match letter.reason {
             DeadReason::Rejected => "a worker or an operator has rejected the record",
             DeadReason::Exhausted => "the record has reached share.delivery.count.limit",
         };
-        if original.is_none() {
-            return self.encode(source, letter, reason, None, Compression::None);
+        let Some(record) = original else {
+            return self.encode(source, letter, reason, None, Compression::None).map(Some);
+        };
+        if record.headers.len() + ADDED_HEADERS_MAX > highwater_record::HEADERS_MAX as usize {
+            return Ok(None);
         }
         for compression in [Compression::None, Compression::Zstd] {
             let copy = self.encode(source, letter, reason, original, compression);
             if copy.as_ref().is_ok_and(|copy| copy.len() <= bytes_max) {
-                return copy;
+                return copy.map(Some);
             }
         }
-        let message =
-            format!("{reason}; it is not copied, because it exceeds max.message.bytes of the dead-letter topic");
-        self.encode(source, letter, &message, None, Compression::None)
+        Ok(None)
     }
 
     fn encode(
@@ -222,4 +272,12 @@ impl LedSharePartition {
         builder.append_with(self.now().wall, key, value, headers)?;
         builder.build()
     }
+}
+
+fn describe_oversized(letter: DeadLetter) -> String {
+    format!(
+        "the record at offset {} does not fit into a dead letter: raise max.message.bytes of the dead-letter topic, or \
+         set {COPY_RECORD_KEY}=false",
+        letter.offset
+    )
 }
