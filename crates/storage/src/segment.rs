@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-use highwater_record::Batch;
+use highwater_record::{Batch, BatchHeader, HEADER_LEN};
 use highwater_types::{Offset, TimestampMs};
 
 use crate::disk::{self, Disk, DiskFile, MemoryFile, OpenMode};
@@ -281,6 +281,12 @@ impl ActiveSegment {
 
     pub(crate) fn base(&self) -> Offset {
         self.segment.base
+    }
+
+    /// Returns the timestamp of the first batch. `None`: it has none, or its header can't be read.
+    pub(crate) fn read_first_timestamp(&self) -> Option<TimestampMs> {
+        let header = BatchHeader::parse(&self.file.read_at(0, HEADER_LEN).ok()?).ok()?;
+        Some(header.max_timestamp).filter(|timestamp| timestamp.get() >= 0)
     }
 
     /// Continues with another file that has the same content. The index files will be rewritten.

@@ -57,6 +57,9 @@ impl Log {
         self.checked(|log| {
             let unknown_from = std::mem::replace(&mut log.unknown_arrival_from, Offset::MAX);
             let limit = TimestampMs::new(now.get().saturating_add(ARRIVAL_TOLERANCE_MS));
+            if log.active.first_append_at > Some(limit) {
+                log.active.first_append_at = Some(now);
+            }
             let future = log.segments_with_records_from(Offset::ZERO).filter(|it| it.loaded_arrival() > Some(limit));
             for segment in log.segments_with_records_from(unknown_from).chain(future) {
                 segment.set_arrival(now);

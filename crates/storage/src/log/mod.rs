@@ -176,7 +176,8 @@ impl Log {
             log.sync.add_epochs();
         }
         if log.active.len > 0 {
-            log.active.first_append_at = Some(now);
+            // With `now`, a log that is opened more often than `segment.ms` would never roll, and so never expire.
+            log.active.first_append_at = Some(log.active.read_first_timestamp().map_or(now, |first| first.min(now)));
         }
         if !report.clean {
             log.mark_unsynced_after_recovery(unsynced_indexes, report.created);

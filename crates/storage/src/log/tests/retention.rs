@@ -129,6 +129,24 @@ fn an_arrival_that_is_unknown_or_in_the_future_counts_from_the_next_review() {
 }
 
 #[test]
+fn neither_a_restart_nor_a_fast_clock_begins_segment_ms_again() {
+    let mut f = Fixture::keeping_a_week();
+    f.append_old(1, 1);
+    f.commit();
+    f.log.flush_and_close(f.log.end_offset()).unwrap();
+    let options = LogOpenOptions { clean: true, ..Default::default() };
+    let partition = TopicPartition::new(TopicId::from_u128(7), PartitionId::new(3));
+    f.hardware.crash(Crash::PowerLosingAll);
+    (f.log, _) =
+        Log::open(f.hardware.mount(), Path::new(DIR), partition, f.config.clone(), options, ms(6 * DAY)).unwrap();
+    assert_eq!([7, 8].map(|day| f.log.roll_if_due(ms(day * DAY)).unwrap()), [false, true]);
+
+    f.log.append_leader(&[batch(1, 10, 8 * DAY)], EPOCH, TimestampType::CreateTime, ms(38 * DAY)).unwrap();
+    f.log.review_arrivals(ms(8 * DAY));
+    assert_eq!([14, 15].map(|day| f.log.roll_if_due(ms(day * DAY)).unwrap()), [false, true]);
+}
+
+#[test]
 fn a_truncation_keeps_the_arrival() {
     let mut f = Fixture::keeping_a_week();
     (0..2).for_each(|_| f.append_old(40, 10));
