@@ -21,6 +21,10 @@ impl AdminRequests {
         if acls.is_empty() {
             return Ok(());
         }
-        self.delete_acls(caller, acls.into_iter().map(AclFilter::exactly).collect()).await.map(drop)
+        let deleted = self.delete_acls(caller, acls.into_iter().map(AclFilter::exactly).collect()).await;
+        deleted.map(drop).map_err(|error| {
+            let message = format!("the user still exists, because its ACLs are deleted first: {}", error.message);
+            RequestError { message, ..error }
+        })
     }
 }

@@ -141,15 +141,16 @@ impl Admin {
     async fn delete_credentials(&self, user: &str, delete_acls: bool) -> Result<(), AdminError> {
         let what = format!("delete user {user:?}");
         let known = self.describe_users().await?.into_iter().find(|known| known.name == user);
-        let unknown = || AdminError::new(&what, ErrorCode::UnknownUser, format!("unknown user {user:?}"));
-        let mechanisms = known.ok_or_else(unknown)?.mechanisms;
-        let changes = mechanisms.into_iter().map(|mechanism| credential_change(user, mechanism, None)).collect();
+        // An earlier deletion may have timed out. A request without changes waits until every broker obeys it.
+        let mechanisms = known.iter().flat_map(|known| &known.mechanisms);
+        let changes = mechanisms.map(|mechanism| credential_change(user, *mechanism, None)).collect();
         let request = v1::AlterUsersRequest { changes, delete_acls };
         let send = |channel| {
             let request = request.clone();
             async move { admin_client(channel).alter_users(request).await }
         };
-        self.call_change(&what, send).await.map(drop)
+        self.call_change(&what, send).await?;
+        known.map(drop).ok_or_else(|| AdminError::new(&what, ErrorCode::UnknownUser, format!("unknown user {user:?}")))
     }
 
     /// Returns all quotas.
