@@ -163,8 +163,8 @@ class Client:
         """Joins a queue once the result is iterated, and yields one job at a time.
 
         A job without another decision is accepted when the loop asks for the next one, and released after `break` or an
-        exception. A queue that `highwater queue create` has not created begins with the records that follow its first
-        worker, as in Kafka.
+        exception. A queue that this worker creates begins at the earliest record, unless `share.auto.offset.reset` is
+        set.
 
         So the loop must finish a job itself, and not hand it to a pool. For concurrency, run a loop in each thread.
         """

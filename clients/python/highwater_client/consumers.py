@@ -163,7 +163,7 @@ class Job:
             raise self._too_late(pb.WORK_DECISION_RELEASE)
 
     def reject(self) -> None:
-        """Rejects the record. It becomes a dead letter if the queue has a topic for them."""
+        """Rejects the record. It becomes a dead letter, or stays in the queue as a dead record, until a redrive."""
         self._finish(pb.WORK_DECISION_REJECT)
 
     def renew(self) -> None:

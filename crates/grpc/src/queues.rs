@@ -10,7 +10,7 @@ use highwater_broker::share::ShareRequests;
 use highwater_broker::{BrokerApi, BrokerParts};
 use highwater_proto::queue::queue_partition;
 use highwater_proto::{Inbound, PartitionKey, RequestMessage, status_from_error, topic_id_bytes, v1, vectored};
-use highwater_types::share::Intervention;
+use highwater_types::share::{Intervention, ShareStart};
 use highwater_types::{Offset, RequestError, TopicPartition};
 use highwater_views::ConfigEntry;
 use tonic::body::Body;
@@ -112,7 +112,7 @@ impl QueuesService {
         let mut heartbeat = decode_heartbeat(&caller, request)?;
         // Protobuf can't tell an empty pattern from none.
         heartbeat.subscription.pattern.take_if(|pattern| pattern.is_empty());
-        self.coordinator.share_heartbeat(&caller, heartbeat).await.map(encode_heartbeat)
+        self.coordinator.share_heartbeat(&caller, heartbeat, ShareStart::Earliest).await.map(encode_heartbeat)
     }
 
     async fn describe(

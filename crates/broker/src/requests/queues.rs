@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use highwater_coordination::group::{Heartbeat, HeartbeatReply, ShareRequest, ShareResponse};
 use highwater_diagnostics::ResourceKind;
 use highwater_security::Operation;
-use highwater_types::share::QueueStatus;
+use highwater_types::share::{QueueStatus, ShareStart};
 use highwater_types::{GroupId, MemberEpoch, Offset, RequestError, TopicId, TopicPartition};
 
 use super::{Caller, CommitResults, CoordinatorRequests, unexpected_response};
@@ -14,14 +14,21 @@ use crate::audit::{AdminChange, list, partition_offsets};
 impl CoordinatorRequests {
     /// Lets a member join a share group, stay in it or leave it, and returns its assignment. Fails if the caller may
     /// not see a topic that the heartbeat names, and with `GroupIdNotFound` for the id of a consumer group.
-    pub async fn share_heartbeat(&self, caller: &Caller, heartbeat: Heartbeat) -> Result<HeartbeatReply, RequestError> {
+    /// `default_start` applies unless the group has `share.auto.offset.reset`.
+    pub async fn share_heartbeat(
+        &self,
+        caller: &Caller,
+        heartbeat: Heartbeat,
+        default_start: ShareStart,
+    ) -> Result<HeartbeatReply, RequestError> {
         self.check_heartbeat(caller, &heartbeat)?;
         let group = heartbeat.group.clone();
         let asked = async {
             if heartbeat.epoch == MemberEpoch::FIRST {
                 self.mirrors.admit_member(&group).await?;
             }
-            let config = Box::new(self.partitions.image().share_config(&group));
+            let mut config = Box::new(self.partitions.image().share_config(&group));
+            config.start.get_or_insert(default_start);
             let request = ShareRequest::Heartbeat { heartbeat: Box::new(heartbeat), config };
             match self.ask_share(caller, &group, request).await? {
                 ShareResponse::Heartbeat(reply) => Ok(reply),

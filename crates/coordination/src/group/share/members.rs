@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_types::share::ShareConfig;
+use highwater_types::share::{ShareConfig, ShareStart};
 use highwater_types::{MemberChangeKind, MemberEpoch};
 
 use super::{Handled, ShareResponse};
@@ -53,6 +53,11 @@ impl GroupShard {
             after.empty_since = None;
             after.assign_after_member_change(&self.topics);
             after.remember_topic_names(&self.topics);
+            if config.start == Some(ShareStart::Earliest) {
+                // All partitions of a new topic count as added, so their records wait before any worker has fetched.
+                let new = after.first_partitions.iter_mut().filter(|(id, _)| !before.first_partitions.contains_key(id));
+                new.for_each(|(_, first)| *first = 0);
+            }
         }
         if known.is_none() {
             self.note_change(now, id, MemberChangeKind::Joined, (member, &next));

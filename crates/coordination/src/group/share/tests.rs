@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use highwater_types::share::ShareConfig;
+use highwater_types::share::{ShareConfig, ShareStart};
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
 use proptest::prelude::*;
 
@@ -198,6 +198,16 @@ fn the_start_of_a_partition_is_the_lowest_offset_that_one_of_its_queues_has_not_
     }
     world.set_only_topic(Some(8), false);
     assert_eq!(starts(&mut world, 8), [(tp(8, 0), 0), (tp(8, 1), 0)], "no leader has opened the new topic");
+}
+
+#[test]
+fn a_queue_that_begins_at_the_earliest_record_holds_the_partitions_that_it_has_not_fetched() {
+    for (start, held) in [(ShareStart::Earliest, 6), (ShareStart::Latest, 0)] {
+        let mut world = World::new();
+        let config = Box::new(ShareConfig { start: Some(start), ..ShareConfig::default() });
+        world.share(ShareRequest::Heartbeat { heartbeat: Box::new(joining(0)), config }).unwrap();
+        assert_eq!(world.shard.queue_starts(&[TopicId::from_u128(1)].into()).len(), held, "{start:?}");
+    }
 }
 
 #[test]

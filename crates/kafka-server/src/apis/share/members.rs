@@ -6,6 +6,7 @@ use highwater_broker::requests::names;
 use highwater_coordination::group::{self, GroupKind, Heartbeat, HeartbeatReply, Hold, SubscriptionChange};
 use highwater_metadata::ClusterImage;
 use highwater_security::ResourceType;
+use highwater_types::share::ShareStart;
 use highwater_types::{MemberEpoch, RequestError, TopicPartition};
 use kafka_protocol::messages::{
     ApiKey, ShareGroupDescribeRequest, ShareGroupDescribeResponse, ShareGroupHeartbeatRequest,
@@ -33,7 +34,7 @@ impl Handler for ShareGroupHeartbeat {
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let reply = async {
             let heartbeat = heartbeat(call, request)?;
-            call.listener.api.coordinator.share_heartbeat(&call.caller(), heartbeat).await
+            call.listener.api.coordinator.share_heartbeat(&call.caller(), heartbeat, ShareStart::Latest).await
         };
         Ok(match reply.await {
             Ok(reply) => heartbeat_response(reply),
