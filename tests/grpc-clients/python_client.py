@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 import threading
+import unittest
 
 import grpc
 import pytest
@@ -85,6 +86,15 @@ def check_only_processed_records_are_committed(cluster):
             assert int(record.value) == expected
             1 / (4 - expected)
     assert [take(client.subscribe("loops", "loops"), 2) for _ in range(2)] == [[4, 5], [6, 7]]
+
+
+def check_deleted_offsets_are_logged(cluster):
+    client = client_with_topic(cluster, "python-trimmed", 10)
+    assert take(client.subscribe("python-trimmed", "python-trimmed"), 1) == [0]
+    cluster.command("topic", "delete-records", "python-trimmed", "--partition", "0", "--before", "6", "--yes")
+    with unittest.TestCase().assertLogs("highwater_client", "WARNING") as logs:
+        assert take(client.subscribe("python-trimmed", "python-trimmed"), 1) == [6]
+    assert any("offsets 1 to 5 of python-trimmed-0 were deleted" in line for line in logs.output), logs.output
 
 
 def check_slow_member_hands_over_its_backlog_without_a_repeat(cluster):
@@ -226,6 +236,7 @@ CHECKS = (
     check_errors_are_raised_and_use_up_no_sequence,
     check_publishers_with_one_name_lose_nothing,
     check_only_processed_records_are_committed,
+    check_deleted_offsets_are_logged,
     check_slow_member_hands_over_its_backlog_without_a_repeat,
     check_member_whose_handler_hangs_loses_its_partition_and_joins_again,
     check_jobs_are_accepted_unless_they_fail,

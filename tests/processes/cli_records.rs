@@ -20,6 +20,22 @@ fn offsets(text: &str) -> Vec<(i64, Option<i64>, i64)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consume_prints_aborted_records_only_on_request() {
+    let fixture = Fixture::new().await;
+    let at = fixture.cluster.bootstrap();
+    succeeds(&at, "topic create ledger -p 1", "");
+    let producer = fixture.client.transactional_producer(TransactionalConfig::new("ledger")).await;
+    let mut producer = producer.expect("a coordinator is there");
+    let transaction = producer.begin().await.expect("no other is open");
+    let sent = transaction.send(ProducerRecord::new("ledger").value("aborted")).await;
+    sent.expect("the record is accepted").await.expect("the record is stored");
+    transaction.abort().await.expect("the transaction aborts");
+    succeeds(&at, "produce ledger", "plain\n");
+    assert_eq!(succeeds(&at, "consume ledger --until-end --format %v", ""), "plain\n");
+    assert_eq!(succeeds(&at, "consume ledger --until-end --format %v --uncommitted", ""), "aborted\nplain\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_with_another_number_of_partitions_splits_no_key() {
     let fixture = Fixture::new().await;
     let at = fixture.cluster.bootstrap();

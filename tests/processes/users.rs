@@ -56,3 +56,23 @@ async fn the_next_user_of_a_name_inherits_no_permission() {
     succeeds(&at, "user delete bob --keep-acls", "");
     assert_eq!(succeeds(&at, "acl list", ""), acls);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delete_on_the_cluster_is_enough_to_delete_a_topic() {
+    let secure = |config: LocalClusterConfig| {
+        LocalClusterConfig { controllers: 1, brokers: 2, ..config }
+            .setting("security.super_users", "\"User:ANONYMOUS\"")
+    };
+    let fixture = Fixture::with(secure, |topic| topic).await;
+    let at = fixture.cluster.bootstrap();
+    let directory = tempfile::tempdir().expect("a directory");
+    let password = directory.path().join("password");
+    std::fs::write(&password, "correct-horse\n").expect("the directory is writable");
+    succeeds(&at, "topic create salaries", "");
+    succeeds(&at, "user create alice", "correct-horse\n");
+    let delete = format!("topic delete salaries --yes --user alice --password-file {}", password.display());
+    fails(&at, &delete, "", 1);
+    succeeds(&at, "acl create --allow User:alice --operation delete --cluster", "");
+    succeeds(&at, &delete, "");
+    assert!(!succeeds(&at, "topic list", "").contains("salaries"));
+}

@@ -86,3 +86,18 @@ async fn groups_and_transactions_are_not_listed_while_a_coordinator_has_no_leade
     let (groups, transactions) = soon(async { tokio::join!(admin.list_groups(), admin.list_transactions()) }).await;
     assert_eq!([groups.unwrap_err().code, transactions.unwrap_err().code], [ErrorCode::CoordinatorNotAvailable; 2]);
 }
+
+#[tokio::test]
+async fn deletions_name_an_exact_offset_and_the_topic_id() {
+    let fake = cluster().await;
+    fake.with_log("t", 0, |log| {
+        log.append_values(&["a", "b"]);
+    });
+    let client = fake.client().await;
+    let admin = client.admin();
+    soon(admin.delete_records("t", PartitionId::new(0), None)).await.unwrap();
+    soon(admin.delete_topic("t")).await.unwrap();
+    let state = fake.lock();
+    assert_eq!(state.record_deletions[0].before_offset, 2);
+    assert_eq!(state.topic_deletions[0].topic_id, state.topics["t"].topic_id);
+}

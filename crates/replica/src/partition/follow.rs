@@ -355,7 +355,7 @@ mod tests {
     use highwater_metadata::{Availability, PartitionState, Record, ReplicaLogEnd, UncleanReport};
     use highwater_record::{filler, split, stamp};
     use highwater_storage::Flushable;
-    use highwater_types::TopicPartition;
+    use highwater_types::{TimestampMs, TopicPartition};
 
     use super::*;
     use crate::testing::{EMFILE, ME, TestReplicas, batch, broker, partition_of, settings};
@@ -385,6 +385,26 @@ mod tests {
             records: Some((base, next)),
         };
         partition.on_leader_response(&response, &split(bytes.into()).unwrap(), &[]).unwrap().log_end.get()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_keeps_the_arrival_that_its_leader_states() {
+        let mut test = TestReplicas::start().await;
+        let tp = partition_of(test.create_topic(1, &[2, 3, ME], &[]).await, 0);
+        let partition = test.partition(tp);
+        let (_, fetch) = partition.follower_fetch(BrokerEpoch::new(11)).unwrap();
+        let mut bytes = batch(&["old"]).to_vec();
+        stamp(&mut bytes, Offset::ZERO, LeaderEpoch::new(0));
+        let response = LeaderResponse {
+            position: (&fetch).into(),
+            high_watermark: Offset::ZERO,
+            log_start_offset: Offset::ZERO,
+            diverging: None,
+            records: Some((Offset::ZERO, Offset::new(1))),
+        };
+        let arrival = SegmentArrival { arrived_at: Some(TimestampMs::new(86_400_000)), begins_segment: true };
+        partition.on_leader_records(&response, &split(bytes.into()).unwrap(), arrival, &[]).unwrap();
+        assert_eq!(partition.arrival_at(Offset::ZERO), arrival);
     }
 
     #[tokio::test(start_paused = true)]

@@ -87,6 +87,8 @@ pub struct State {
     pub event_requests: Vec<v1::ListEventsRequest>,
     /// All credentials that were set or removed.
     pub credential_changes: Vec<v1::CredentialChange>,
+    pub topic_deletions: Vec<v1::DeleteTopicRequest>,
+    pub record_deletions: Vec<v1::DeleteRecordsRequest>,
     /// The value of the header `authorization` that every call must have. `None`: anybody may call.
     pub login: Option<String>,
     /// The number of calls of GetMetadata.

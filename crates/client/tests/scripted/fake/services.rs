@@ -513,6 +513,22 @@ macro_rules! unscripted {
                 self.fake.lock().credential_changes.extend(request.into_inner().changes);
                 Ok(Response::new(v1::AlterUsersResponse {}))
             }
+            async fn delete_topic(
+                &self,
+                request: Request<v1::DeleteTopicRequest>,
+            ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
+                self.scripted_admin()?;
+                self.fake.lock().topic_deletions.push(request.into_inner());
+                Ok(Response::new(Default::default()))
+            }
+            async fn delete_records(
+                &self,
+                request: Request<v1::DeleteRecordsRequest>,
+            ) -> Result<Response<v1::DeleteRecordsResponse>, Status> {
+                self.scripted_admin()?;
+                self.fake.lock().record_deletions.push(request.into_inner());
+                Ok(Response::new(Default::default()))
+            }
             $(async fn $name(&self, _: Request<$request>) -> Result<Response<$response>, Status> {
                 self.scripted_admin()?;
                 Ok(Response::new(Default::default()))
@@ -523,12 +539,10 @@ macro_rules! unscripted {
 
 unscripted! {
     check_cluster(v1::CheckClusterRequest) -> v1::CheckClusterResponse;
-    delete_topic(v1::DeleteTopicRequest) -> v1::DeleteTopicResponse;
     elect_leaders(v1::ElectLeadersRequest) -> v1::ElectLeadersResponse;
     describe_log_dirs(v1::DescribeLogDirsRequest) -> v1::DescribeLogDirsResponse;
     move_log(v1::MoveLogRequest) -> v1::MoveLogResponse;
     alter_topic(v1::AlterTopicRequest) -> v1::AlterTopicResponse;
-    delete_records(v1::DeleteRecordsRequest) -> v1::DeleteRecordsResponse;
     describe_topic_configs(v1::DescribeTopicConfigsRequest) -> v1::DescribeTopicConfigsResponse;
     describe_partitions(v1::DescribePartitionsRequest) -> v1::DescribePartitionsResponse;
     add_controller(v1::AddControllerRequest) -> v1::AddControllerResponse;
