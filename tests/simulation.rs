@@ -104,6 +104,13 @@ fn one_machine_s_wrong_clock_expires_nothing_and_retention_counts_from_arrival()
     assert_passed(&simulate(&["--clocks", "--seed", "1", "--seeds", "2"]));
 }
 
+/// These seeds have late commands and late ACLs, each also on the machine of the active controller.
+#[test]
+#[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
+fn a_broker_that_was_left_behind_runs_no_late_command_and_serves_no_revoked_reader() {
+    assert_passed(&simulate(&["--stale-broker", "--seed", "1", "--seeds", "4"]));
+}
+
 /// These seeds end with a cut-over, a fail-over, an unclean election and a recreated topic.
 #[test]
 #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]

@@ -83,6 +83,16 @@ pub struct Args {
         ]
     )]
     pub clocks: bool,
+    /// Runs three nodes with both roles, and leaves one behind. On odd seeds, it must not carry out late admin
+    /// requests. On even seeds, it must not serve a reader whose permission was revoked.
+    #[arg(
+        long,
+        conflicts_with_all = [
+            "clocks", "size", "minutes", "faults", "lasting", "workloads", "mirror", "only", "plan", "json", "history",
+            "regressions", "replay", "record"
+        ]
+    )]
+    pub stale_broker: bool,
     /// Injects only these faults of the seed, by the numbers that its event log gives them. Without numbers, none.
     #[arg(
         long, value_delimiter = ',', num_args = 0..=1,
@@ -205,6 +215,9 @@ impl Args {
         }
         if self.clocks {
             flags.push("--clocks".to_owned());
+        }
+        if self.stale_broker {
+            flags.push("--stale-broker".to_owned());
         }
         if let Some(size) = self.size {
             flags.extend(["--size".to_owned(), size.to_string()]);

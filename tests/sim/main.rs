@@ -14,6 +14,7 @@ mod disks;
 mod event_log;
 mod faults;
 mod hosts;
+mod machines;
 mod mirror;
 mod mutation;
 mod node;
@@ -29,9 +30,11 @@ mod rescuer;
 mod restore;
 mod run;
 mod scaler;
+mod script;
 mod seconds;
 mod shrink;
 mod size;
+mod stale_broker;
 mod swarm;
 mod tier;
 mod timeline;
@@ -95,6 +98,7 @@ fn run_command(args: &Args) -> io::Result<Verdict> {
     let verdict = match args.mirror {
         Some(ending) => mirror::run(args, ending)?,
         None if args.clocks => clocks::run(args)?,
+        None if args.stale_broker => stale_broker::run(args)?,
         None => one::run(args)?,
     };
     if args.reach {

@@ -1,7 +1,6 @@
 //! The days of a run, and the checks after each step. All topics keep their records for the default of seven days.
 
 use std::cell::Cell;
-use std::error::Error;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,20 +10,18 @@ use highwater_client::{
 use highwater_types::{BrokerId, MoveReason, OffsetAt, PartitionId, TimestampMs, TopicPartition};
 use tokio::time::{sleep, timeout};
 
-use super::machines::{IDS, Machines, Power, node_host};
 use crate::cluster::PORT;
 use crate::event_log::EventLog;
+use crate::machines::{IDS, Machines, Power, node_host};
 use crate::rng::Rng;
+use crate::script::{Checked, PATIENCE, until};
 use crate::workloads::CLIENT;
-
-type Checked<T = ()> = Result<T, Box<dyn Error>>;
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
 const MONTH_MS: i64 = 30 * DAY_MS;
 /// Within this time, all brokers have had several heartbeats and have applied retention several times.
 const REACTION: Duration = Duration::from_secs(3);
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Gets a record dated today in each partition, on each day with a wrong clock.
 const LEDGER: &str = "ledger";
@@ -222,13 +219,4 @@ impl Scenario {
         }
         Ok(())
     }
-}
-
-async fn until(what: &str, condition: impl Fn() -> bool) -> Checked {
-    let wait = async {
-        while !condition() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, wait).await.map_err(|_| format!("waited in vain until {what}").into())
 }

@@ -51,10 +51,10 @@ pub struct Machines {
 }
 
 impl Machines {
-    /// Registers the machines with the simulation.
-    pub fn start(sim: &mut turmoil::Sim<'_>, seed: u64) -> Self {
+    /// Registers the machines with the simulation. `configure` changes the config of each broker.
+    pub fn start(sim: &mut turmoil::Sim<'_>, seed: u64, configure: fn(&mut BrokerConfig)) -> Self {
         let world = World::new(Swarm::draw(seed, Size::Small, &[].into()));
-        let machines = IDS.into_iter().map(|id| add_machine(sim, &world, id)).collect();
+        let machines = IDS.into_iter().map(|id| add_machine(sim, &world, id, configure)).collect();
         Self { world, machines, orders: RefCell::default() }
     }
 
@@ -104,7 +104,7 @@ impl Machines {
     }
 }
 
-fn add_machine(sim: &mut turmoil::Sim<'_>, world: &World, id: u32) -> Machine {
+fn add_machine(sim: &mut turmoil::Sim<'_>, world: &World, id: u32, configure: fn(&mut BrokerConfig)) -> Machine {
     let seed = world.seed().wrapping_add(id.into());
     let disk = SimDisk::new(seed);
     disk.set_latency(SimLatency::ssd());
@@ -117,7 +117,9 @@ fn add_machine(sim: &mut turmoil::Sim<'_>, world: &World, id: u32) -> Machine {
     sim.host(node_host(id), move || {
         switch.started();
         let controller = ControllerSetup { config: controller_config(id), store: Some(store.clone()), runtime: None };
-        let broker = BrokerSetup { config: broker_config(id), disk: Some(disk.mount()), tokens: None, sources: None };
+        let mut config = broker_config(id);
+        configure(&mut config);
+        let broker = BrokerSetup { config, disk: Some(disk.mount()), tokens: None, sources: None };
         let (world, switch, host) = (world.clone(), switch.clone(), node_host(id));
         async move {
             let setup = NodeSetup { env: world.env(&host), controller: Some(controller), broker: Some(broker) };
