@@ -157,6 +157,10 @@ impl Creators {
         self.ids.get(id).map_or(0, |entry| entry.bytes)
     }
 
+    pub(crate) fn creator_of(&self, id: &str) -> Option<&ShareOwner> {
+        self.ids.get(id)?.creator.as_ref()
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }

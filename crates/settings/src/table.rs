@@ -449,8 +449,8 @@ settings! {
         partitions_per_request_max: usize = 10_000, allowed 1..;
 
         /// Maximum number of consumer groups per partition of __consumer_offsets, so a cluster can have this number
-        /// times broker.offsets_topic_partitions. Empty groups count until they expire or are deleted. Beyond it, new
-        /// groups are rejected, and existing ones keep working.
+        /// times broker.offsets_topic_partitions. Beyond it, new groups are rejected, and existing ones keep working.
+        /// Beyond half of it, the user that holds the most loses groups that have been unused for seven days.
         groups_per_coordinator_max: usize = 50_000, allowed 1..;
 
         /// Maximum number of transactional ids per partition of __transaction_state, so a cluster can have this number

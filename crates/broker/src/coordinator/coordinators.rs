@@ -15,6 +15,7 @@ use highwater_settings::replication_factor_with;
 use highwater_types::{ErrorCode, GROUPS_TOPIC, GroupId, RequestError, TRANSACTIONS_TOPIC, TopicName, TopicPartition};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::backlog::Backlogs;
 use super::queues::StoredRecords;
@@ -38,6 +39,27 @@ pub(crate) type UncreatedTopics = Arc<Mutex<BTreeMap<TopicName, FailedCreation>>
 pub(crate) struct FailedCreation {
     pub at: Instant,
     pub why: String,
+}
+
+/// Logs the groups that coordinators delete to make room, with one line for all that a coordinator deletes at once.
+async fn log_evictions(
+    mut actions: mpsc::UnboundedReceiver<CoordinatorAction<group::Action>>,
+    stopping: CancellationToken,
+) {
+    const NAMES_MAX: usize = 100;
+    while let Some(Some(CoordinatorAction { partition, action, .. })) =
+        stopping.run_until_cancelled(actions.recv()).await
+    {
+        let group::Action::ReportEvictions(evicted) = action;
+        let groups: Vec<&str> = evicted.iter().take(NAMES_MAX).map(GroupId::as_str).collect();
+        tracing::warn!(
+            %partition,
+            count = evicted.len(),
+            ?groups,
+            "evicted unused groups with their offsets; to keep such groups, raise limits.groups_per_coordinator_max \
+             or limits.bytes_per_coordinator_max"
+        );
+    }
 }
 
 /// The coordinators of one broker, and its supply of producer ids.
@@ -107,8 +129,7 @@ impl Coordinators {
             ..GroupConfig::default()
         };
         let make = move || GroupShard::new(group_config.clone());
-        // Group coordinators have no actions.
-        let (groups, _) = CoordinatorRuntime::start(
+        let (groups, group_actions) = CoordinatorRuntime::start(
             config,
             tracker,
             stopping,
@@ -117,6 +138,7 @@ impl Coordinators {
             Arc::clone(access),
             make,
         );
+        tracker.spawn(log_evictions(group_actions, stopping.clone()));
         let producer_ids = ProducerIds::new(link.clone());
         tracker.spawn(Arc::clone(&producer_ids).allocate_first(link.clone(), stopping.clone()));
         Arc::new(Self {

@@ -3,11 +3,16 @@
 //! By default a group keeps its offsets for as long as the shard has room, because it would skip records without them.
 //! A retention time replaces that rule. It always applies to the groups in which publishers store sequence numbers.
 //!
+//! Room is taken only from the creator that holds the most. Example: of 100 groups that the shard may have, Alice has
+//! created 60 and Bob 1. Alice's unused groups are evicted. Bob's group stays, even if all of Alice's are in use.
+//!
 //! **Invariant** (T39): nothing expires while its group has members, or while an open transaction may change it. Share
 //! groups never expire, because their unfinished records would be lost.
 
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
+use highwater_security::ShareOwner;
 use highwater_types::{GroupId, PUBLISHER_PREFIX, TimestampMs, TopicPartition};
 
 use super::GroupConfig;
@@ -19,6 +24,22 @@ use crate::{CoordinatorRecord, Now};
 /// Without a retention time, no group is deleted before it has been unused for this long.
 pub const IDLE_TIME_MIN: Duration = Duration::from_secs(7 * 24 * 3600);
 
+/// The groups of one creator. All groups without a creator count as those of one.
+#[derive(Default)]
+struct Holding<'a> {
+    count: usize,
+    bytes: usize,
+    /// The groups that may be evicted, the longest unused first.
+    idle: VecDeque<&'a GroupId>,
+}
+
+impl Holding<'_> {
+    /// Returns the larger of the fractions that the creator holds of the two limits, times the product of the limits.
+    fn share(&self, config: &GroupConfig) -> u128 {
+        (self.count as u128 * config.bytes_max as u128).max(self.bytes as u128 * config.groups_max as u128)
+    }
+}
+
 impl GroupConfig {
     /// Returns the time without use after which offsets may be deleted.
     pub(super) fn idle_time(&self) -> Duration {
@@ -27,8 +48,9 @@ impl GroupConfig {
 }
 
 impl GroupShard {
-    /// Returns the tombstones of all offsets and groups that have expired, or whose room is needed.
-    pub(super) fn expire_offsets(&self, now: Now) -> Vec<CoordinatorRecord> {
+    /// Returns the tombstones of all offsets and groups that have expired, or whose room is needed. Also returns
+    /// the ids of the latter.
+    pub(super) fn expire_offsets(&self, now: Now) -> (Vec<CoordinatorRecord>, Vec<GroupId>) {
         let idle_ms = i64::try_from(self.config.idle_time().as_millis()).unwrap_or(i64::MAX);
         let cutoff = TimestampMs::new(now.earliest().get().saturating_sub(idle_ms));
         let mut records = Vec::new();
@@ -45,21 +67,60 @@ impl GroupShard {
                 records.extend((!expired.is_empty()).then(|| tombstones(id, entry, expired)).into_iter().flatten());
             }
         }
-        let has_place = |id, entry: &ReplayedGroup| {
-            !self.expires_by_time(id) && (!entry.offsets.is_empty() || entry.has_added_partitions(&self.topics))
-        };
-        idle.sort_by_cached_key(|(id, entry)| (has_place(id, entry), entry.last_use()));
-        let (mut count, mut bytes) = (self.group_count(), self.creators.bytes());
-        for (id, entry) in idle {
-            // Half of each limit is less than the share of a single user, so idle groups keep nobody out.
-            if has_place(id, entry) && count <= self.config.groups_max / 2 && bytes <= self.config.bytes_max / 2 {
-                break;
-            }
+        idle.sort_by_cached_key(|(_, entry)| entry.last_use());
+        let (kept, expired): (Vec<&GroupId>, Vec<&GroupId>) =
+            idle.into_iter().map(|(id, _)| id).partition(|id| self.has_place(id));
+        let evicted = self.choose_evictions(&kept, &expired);
+        for id in expired.into_iter().chain(&evicted) {
+            let entry = &self.groups[id];
             records.extend(tombstones(id, entry, entry.offsets.keys().copied().collect()));
-            count -= 1;
-            bytes -= self.creators.bytes_of(id.as_str());
         }
-        records
+        (records, evicted)
+    }
+
+    /// Returns whether an idle group stays for as long as there is room, because it would skip records otherwise.
+    fn has_place(&self, id: &GroupId) -> bool {
+        let entry = &self.groups[id];
+        !self.expires_by_time(id) && (!entry.offsets.is_empty() || entry.has_added_partitions(&self.topics))
+    }
+
+    /// Returns those of the `idle` groups whose room is needed once the `expired` ones are deleted. `idle` begins with
+    /// the longest unused.
+    fn choose_evictions(&self, idle: &[&GroupId], expired: &[&GroupId]) -> Vec<GroupId> {
+        let creator_of = |id: &GroupId| self.creators.creator_of(id.as_str());
+        let bytes_of = |id: &GroupId| self.creators.bytes_of(id.as_str());
+        let mut holdings: BTreeMap<Option<&ShareOwner>, Holding<'_>> = BTreeMap::new();
+        for id in self.groups.keys().chain(&self.unrecorded_groups) {
+            let holding = holdings.entry(creator_of(id)).or_default();
+            holding.count += 1;
+            holding.bytes += bytes_of(id);
+        }
+        let (mut count, mut bytes) = (self.group_count() - expired.len(), self.creators.bytes());
+        for &id in expired {
+            let holding = holdings.entry(creator_of(id)).or_default();
+            holding.count -= 1;
+            holding.bytes -= bytes_of(id);
+            bytes -= bytes_of(id);
+        }
+        for &id in idle {
+            holdings.entry(creator_of(id)).or_default().idle.push_back(id);
+        }
+        let mut largest: BinaryHeap<_> =
+            holdings.iter().map(|(creator, holding)| (holding.share(&self.config), *creator)).collect();
+        let mut evicted = Vec::new();
+        // Half of each limit is less than the share of a single user, so a user's idle groups don't keep it out.
+        while count > self.config.groups_max / 2 || bytes > self.config.bytes_max / 2 {
+            let Some((_, creator)) = largest.pop() else { break };
+            let holding = holdings.entry(creator).or_default();
+            let Some(id) = holding.idle.pop_front() else { break };
+            holding.count -= 1;
+            holding.bytes -= bytes_of(id);
+            count -= 1;
+            bytes -= bytes_of(id);
+            largest.push((holding.share(&self.config), creator));
+            evicted.push(id.clone());
+        }
+        evicted
     }
 
     fn expires_by_time(&self, id: &GroupId) -> bool {

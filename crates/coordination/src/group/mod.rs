@@ -70,6 +70,9 @@ pub use shard::GroupShard;
 pub use share::{OpenSharePartition, ShareRequest, ShareResponse};
 pub use subscription::{Subscription, SubscriptionChange};
 
-/// The group coordinator never asks its driver to do anything.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {}
+/// Work that the group coordinator asks its driver to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Tell the operator that these groups were deleted to make room. A shard asks at most once in ten minutes.
+    ReportEvictions(Vec<highwater_types::GroupId>),
+}

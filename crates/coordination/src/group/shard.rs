@@ -39,7 +39,7 @@ pub struct GroupShard {
     /// Classic groups that have members or promised member ids, with the state that a failover loses.
     pub(super) classic: BTreeMap<GroupId, ClassicGroup>,
     /// The groups in `classic` that are not in `groups`. A classic group has no record before its first generation.
-    unrecorded_groups: BTreeSet<GroupId>,
+    pub(super) unrecorded_groups: BTreeSet<GroupId>,
     pub(super) topics: Topics,
     pub(super) patterns: CompiledPatterns,
     pub(super) timers: GroupTimers,
@@ -517,12 +517,17 @@ impl Shard for GroupShard {
             ));
         }
         resized.iter().for_each(|id| self.resize_classic(id));
+        let mut actions = Vec::new();
         if self.next_retention.is_some_and(|at| at <= now.elapsed) {
             self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
-            all.records.extend(self.expire_offsets(now));
+            let (tombstones, evicted) = self.expire_offsets(now);
+            all.records.extend(tombstones);
+            if !evicted.is_empty() {
+                actions.push(Action::ReportEvictions(evicted));
+            }
             self.producer_connections.retain(|_, (_, used_at)| now.elapsed < *used_at + CONNECTIONS_RETENTION);
         }
-        all.into()
+        Effects { actions, ..GroupEffects::from(all) }
     }
 
     fn on_topics(&mut self, _: Now, topics: &Topics) -> GroupEffects {

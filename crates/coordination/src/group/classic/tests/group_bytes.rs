@@ -106,3 +106,24 @@ fn pending_offsets_grow_a_group_only_beyond_the_committed_one() {
     }
     assert_eq!(world.shard.creators.bytes(), before);
 }
+
+#[test]
+fn only_groups_of_the_creator_that_holds_the_most_are_evicted_and_they_are_reported() {
+    const WEEK_AND_A_DAY: Duration = Duration::from_secs(8 * 24 * 3600);
+    let mut world = World::with(GroupConfig { groups_max: 8, ..GroupConfig::default() });
+    send_as(&mut world, "bob", commit("paused", 0, None)).unwrap();
+    world.pass(WEEK_AND_A_DAY);
+    for name in ["a", "b", "c", "d", "e"] {
+        send_as(&mut world, "alice", commit(name, 0, None)).unwrap();
+    }
+    world.pass(Duration::from_secs(3600));
+    assert_eq!(world.shard.group_count(), 6, "all of Alice's groups are in use");
+
+    let wall = TimestampMs::new(world.now.wall.get() + WEEK_AND_A_DAY.as_millis() as i64);
+    world.now = Now::new(world.now.elapsed + WEEK_AND_A_DAY, wall);
+    let effects = world.shard.on_time(world.now);
+    let evicted = ["a", "b"].map(|name| GroupId::new(name).unwrap());
+    assert_eq!(effects.actions, [Action::ReportEvictions(evicted.to_vec())]);
+    world.apply_effects(effects);
+    assert_eq!(world.shard.groups().keys().map(GroupId::as_str).collect::<Vec<_>>(), ["c", "d", "e", "paused"]);
+}
