@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use highwater_security::{AclIndex, ClientIdentity, Operation, ResourceType};
-use highwater_types::{TopicId, TopicName};
+use highwater_types::{FeatureLevel, TopicId, TopicName};
 
 /// All topics that groups can subscribe to, at one metadata version. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -13,12 +13,15 @@ pub struct Topics {
     by_name: Arc<BTreeMap<TopicName, TopicId>>,
     /// `None`: there is no access control.
     acls: Option<Arc<AclIndex>>,
+    feature_level: FeatureLevel,
 }
 
 /// Two indexes of ACLs count as different, even if they give the same results.
 impl PartialEq for Topics {
     fn eq(&self, other: &Self) -> bool {
-        self.by_id == other.by_id && self.acls.as_ref().map(Arc::as_ptr) == other.acls.as_ref().map(Arc::as_ptr)
+        self.by_id == other.by_id
+            && self.feature_level == other.feature_level
+            && self.acls.as_ref().map(Arc::as_ptr) == other.acls.as_ref().map(Arc::as_ptr)
     }
 }
 
@@ -41,13 +44,23 @@ impl Topics {
     pub fn new(topics: impl IntoIterator<Item = (TopicId, TopicInfo)>) -> Self {
         let by_id: BTreeMap<_, _> = topics.into_iter().collect();
         let by_name = by_id.iter().map(|(id, topic)| (topic.name.clone(), *id)).collect();
-        Self { by_id: Arc::new(by_id), by_name: Arc::new(by_name), acls: None }
+        Self { by_id: Arc::new(by_id), by_name: Arc::new(by_name), acls: None, feature_level: FeatureLevel::INITIAL }
     }
 
     /// Sets the ACLs that decide who may see which topic. `None`: everybody may see all topics.
     #[must_use]
     pub fn with_acls(self, acls: Option<Arc<AclIndex>>) -> Self {
         Self { acls, ..self }
+    }
+
+    /// Sets the cluster's feature level, which decides what coordinators may store about topics.
+    #[must_use]
+    pub fn with_feature_level(self, feature_level: FeatureLevel) -> Self {
+        Self { feature_level, ..self }
+    }
+
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        self.feature_level
     }
 
     /// Returns whether `viewer` may know that the topic exists. `None` stands for a node of the cluster, which may.

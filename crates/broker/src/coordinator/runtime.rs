@@ -138,8 +138,14 @@ where
     /// Starts a driver for each partition of the internal topic that this broker has begun to lead. Ends the drivers
     /// of those that it no longer leads in the same leader epoch.
     fn apply_metadata(&self, image: &ClusterImage, seen: &ClusterImage, tasks: &TaskTracker) {
-        if !has_same_replicas(image, seen) || image.brokers != seen.brokers || image.access != seen.access {
-            let topics = subscribable_topics(image).with_acls(self.access.acls_of(image));
+        if !has_same_replicas(image, seen)
+            || image.brokers != seen.brokers
+            || image.access != seen.access
+            || image.feature_level != seen.feature_level
+        {
+            let topics = subscribable_topics(image)
+                .with_acls(self.access.acls_of(image))
+                .with_feature_level(image.feature_level);
             self.context.topics.send_if_modified(|current| {
                 let is_new = *current != topics;
                 if is_new {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use highwater_types::{GroupId, PUBLISHER_PREFIX, TopicId, TopicPartition};
+use highwater_types::{FeatureLevel, GroupId, PUBLISHER_PREFIX, TopicId, TopicPartition};
 
 use super::record;
 use super::shard::GroupShard;
@@ -31,6 +31,7 @@ impl GroupShard {
         for topic in self.classic_topics(id) {
             after.first_partitions.entry(topic).or_insert_with(|| partition_count(&self.topics, topic));
         }
+        after.remember_topic_names(&self.topics);
         record::changes(id, &before, &after)
     }
 
@@ -46,7 +47,10 @@ impl GroupShard {
             return Vec::new();
         }
         let mut after = entry.group.clone();
-        after.first_partitions.retain(|topic, _| self.topics.get(*topic).is_some());
+        if let Some(before) = before {
+            self.remember_deleted_topics(entry, before, &mut after);
+        }
+        after.adopt_created_topics(&self.topics);
         for topic in self.classic_topics(id) {
             after.first_partitions.entry(topic).or_insert_with(|| match before {
                 Some(before) => partition_count(before, topic),
@@ -64,21 +68,47 @@ impl GroupShard {
                 }
             }
         }
+        after.remember_topic_names(&self.topics);
         record::changes(id, &entry.group, &after)
+    }
+
+    /// Adds to `after` the names of the deleted topics in which the group has committed. Offsets are the only trace of
+    /// consumers that assign their own partitions, and are deleted with their topic. A mirror's copies don't count.
+    fn remember_deleted_topics(&self, entry: &ReplayedGroup, before: &Topics, after: &mut Group) {
+        if self.topics.feature_level() < FeatureLevel::V0_8 {
+            return;
+        }
+        let is_copy = |tp: &TopicPartition| entry.mirror_marks.get(tp).is_some_and(|mark| !mark.has_moved);
+        let deleted = entry.offsets.keys().filter(|tp| self.topics.get(tp.topic).is_none() && !is_copy(tp));
+        for topic in deleted.filter_map(|tp| before.get(tp.topic)) {
+            after.topic_names.insert(topic.name.clone());
+            // The time of the last commit is deleted too, and the group must not count as unused for that.
+            if after.empty_since.is_none() && !entry.has_members() {
+                after.empty_since = entry.last_use();
+            }
+        }
     }
 }
 
 impl ReplayedGroup {
     /// Returns the group without the topics in which these partitions have the last offsets. Once those are deleted,
     /// the group begins there like a new one.
-    pub(super) fn without_topics_of(&self, deleted: &[TopicPartition]) -> Group {
+    pub(super) fn without_topics_of(&self, deleted: &[TopicPartition], topics: &Topics) -> Group {
         let deleted: BTreeSet<_> = deleted.iter().collect();
         let kept: BTreeSet<_> = self.offsets.keys().filter(|tp| !deleted.contains(tp)).map(|tp| tp.topic).collect();
         let mut after = self.group.clone();
         for tp in deleted.iter().filter(|tp| !kept.contains(&tp.topic)) {
             after.first_partitions.remove(&tp.topic);
+            if let Some(topic) = topics.get(tp.topic) {
+                after.topic_names.remove(&topic.name);
+            }
         }
         after
+    }
+
+    /// Returns whether a topic that the group has read is deleted, and has not been created again.
+    pub(super) fn has_deleted_topics(&self, topics: &Topics) -> bool {
+        self.group.topic_names.iter().any(|name| topics.id_of(name.as_str()).is_none())
     }
 
     /// Returns whether the group reads a partition from its start because it was added later.

@@ -88,7 +88,7 @@ impl GroupShard {
             }
         }
         let there = partitions.iter().filter(|tp| entry.offsets.contains_key(*tp));
-        let forgotten = record::changes(id, &entry.group, &entry.without_topics_of(partitions));
+        let forgotten = record::changes(id, &entry.group, &entry.without_topics_of(partitions, &self.topics));
         Ok(there.map(|tp| record::offset(id, tp, None)).chain(forgotten).collect())
     }
 

@@ -81,7 +81,10 @@ impl GroupShard {
     /// Returns whether an idle group stays for as long as there is room, because it would skip records otherwise.
     fn has_place(&self, id: &GroupId) -> bool {
         let entry = &self.groups[id];
-        !self.expires_by_time(id) && (!entry.offsets.is_empty() || entry.has_added_partitions(&self.topics))
+        !self.expires_by_time(id)
+            && (!entry.offsets.is_empty()
+                || entry.has_added_partitions(&self.topics)
+                || entry.has_deleted_topics(&self.topics))
     }
 
     /// Returns those of the `idle` groups whose room is needed once the `expired` ones are deleted. `idle` begins with
@@ -130,7 +133,7 @@ impl GroupShard {
 
 impl ReplayedGroup {
     /// Returns the time of the last commit, or at which the last member left if that is later.
-    fn last_use(&self) -> Option<TimestampMs> {
+    pub(super) fn last_use(&self) -> Option<TimestampMs> {
         self.offsets.values().map(|offset| offset.at).max().max(self.group.empty_since)
     }
 

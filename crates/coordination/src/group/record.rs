@@ -51,6 +51,7 @@ enum Kind {
     ShareState = 8,
     MirrorMark = 9,
     Barrier = 10,
+    TopicNames = 11,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -113,9 +114,9 @@ struct MemberValue {
     share_session_timeout_ms: Option<u64>,
 }
 
-/// Marks a group as a share group.
+/// The value of the kinds `TopicNames` and `ShareGroup`. The latter also marks a group as a share group.
 #[derive(Clone, PartialEq, Message)]
-struct ShareGroupValue {
+struct TopicNamesValue {
     #[prost(uint32, tag = "1")]
     version: u32,
     /// The names to which the group has subscribed.
@@ -203,6 +204,8 @@ pub(super) enum Change {
     FirstPartitions(BTreeMap<TopicId, u32>),
     /// The names to which a share group has subscribed. `None`: the group is not a share group.
     ShareGroup(Option<BTreeSet<TopicName>>),
+    /// The names of the topics that a consumer group has read.
+    TopicNames(BTreeSet<TopicName>),
     /// A record of a share-partition, with its key number.
     ShareState(TopicPartition, u32, Option<ShareRecord>),
     MirrorMark(TopicPartition, Option<MirrorMark>),
@@ -342,8 +345,10 @@ pub(super) fn changes(id: &GroupId, old: &Group, new: &Group) -> Vec<Coordinator
     }
     if old.is_share != new.is_share || old.topic_names != new.topic_names {
         let topics = new.topic_names.iter().map(|name| name.as_str().to_owned()).collect();
-        let value = new.is_share.then(|| ShareGroupValue { version: VERSION, topics }.encode_to_vec());
-        records.push(record(&key(Kind::ShareGroup, id), value));
+        let kind = if old.is_share || new.is_share { Kind::ShareGroup } else { Kind::TopicNames };
+        let exists = new.is_share || !new.topic_names.is_empty();
+        let value = exists.then(|| TopicNamesValue { version: VERSION, topics }.encode_to_vec());
+        records.push(record(&key(kind, id), value));
     }
     if old.first_partitions != new.first_partitions {
         records.push(first_partitions(id, &new.first_partitions));
@@ -423,11 +428,16 @@ pub(super) fn parse(
             Change::FirstPartitions(topics.into_iter().map(one).collect::<Result<_, String>>()?)
         }
         Kind::Classic => Change::Classic(found.value.as_deref().map(classic::parse_group).transpose()?),
-        Kind::ShareGroup => {
+        Kind::ShareGroup | Kind::TopicNames => {
             let value =
-                found.value.as_deref().map(ShareGroupValue::decode).transpose().map_err(|error| text(&error))?;
+                found.value.as_deref().map(TopicNamesValue::decode).transpose().map_err(|error| text(&error))?;
             let names = value.map(|value| value.topics.iter().map(TopicName::new).collect::<Result<_, _>>());
-            Change::ShareGroup(names.transpose().map_err(|error| text(&error))?)
+            let names: Option<BTreeSet<TopicName>> = names.transpose().map_err(|error| text(&error))?;
+            if kind == Kind::ShareGroup {
+                Change::ShareGroup(names)
+            } else {
+                Change::TopicNames(names.unwrap_or_default())
+            }
         }
         Kind::MirrorMark => {
             let tp = parse_partition(&key.partition.ok_or("the key of a mirror's mark has no partition")?)?;

@@ -129,6 +129,7 @@ impl GroupShard {
                 entry.group.is_share = names.is_some();
                 entry.group.topic_names = names.unwrap_or_default();
             }
+            (Change::TopicNames(names), _) => entry.group.topic_names = names,
             (Change::ShareState(tp, number, value), _) => {
                 self.share_records -= entry.share_records(tp);
                 entry.apply_share_record(tp, number, value);
@@ -313,7 +314,7 @@ impl GroupShard {
                 group.has_other_partitions(&self.topics) || group.has_better_target(before, &self.topics)
             };
             let needs_target = !entry.group.members.is_empty() && is_outdated(&entry.group);
-            if needs_target || entry.group.is_share {
+            if !entry.group.members.is_empty() || entry.group.is_share {
                 let mut after = entry.group.clone();
                 after.adopt_created_topics(&self.topics);
                 if needs_target {
@@ -321,7 +322,7 @@ impl GroupShard {
                 }
                 after.remember_topic_names(&self.topics);
                 records.extend(record::changes(id, &entry.group, &after));
-            } else if entry.group.members.is_empty() {
+            } else {
                 records.extend(self.note_topic_change(id, entry, before));
             }
             let gone = entry.offsets.keys().filter(|tp| self.topics.get(tp.topic).is_none());

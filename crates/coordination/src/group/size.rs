@@ -102,7 +102,7 @@ impl Part {
             Change::Group(_) | Change::FirstPartitions(_) | Change::ShareState(..) | Change::MirrorMark(..) => {
                 Self::Counted
             }
-            Change::ShareGroup(_) => Self::TopicNames,
+            Change::ShareGroup(_) | Change::TopicNames(_) => Self::TopicNames,
             Change::Classic(_) => Self::Classic,
         }
     }

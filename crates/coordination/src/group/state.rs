@@ -84,7 +84,8 @@ pub(super) struct Group {
     /// Partitions 4 and 5 count as added later. If they have no committed offset, nobody in the group has read them
     /// yet.
     pub first_partitions: BTreeMap<TopicId, u32>,
-    /// The names to which a share group has subscribed. They outlast their topics and the group's members.
+    /// The names of the topics that the group has read, and those to which a share group has subscribed. They outlast
+    /// their topics and the group's members.
     pub topic_names: BTreeSet<TopicName>,
 }
 
@@ -261,6 +262,7 @@ impl Group {
             self.first_partitions.entry(tp.topic).or_insert_with(|| partitions(tp.topic));
         }
         self.first_partitions.retain(|id, _| topics.get(*id).is_some());
+        self.remember_topic_names(topics);
     }
 
     /// Returns whether the partition was added after the group had begun to read its topic.

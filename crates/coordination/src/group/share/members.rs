@@ -52,7 +52,6 @@ impl GroupShard {
             after.members.insert(member.clone(), Arc::new(next.clone()));
             after.empty_since = None;
             after.assign_after_member_change(&self.topics);
-            after.remember_topic_names(&self.topics);
             if config.start == Some(ShareStart::Earliest) {
                 // All partitions of a new topic count as added, so their records wait before any worker has fetched.
                 let new = after.first_partitions.iter_mut().filter(|(id, _)| !before.first_partitions.contains_key(id));

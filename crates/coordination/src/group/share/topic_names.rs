@@ -1,12 +1,12 @@
-//! The names of the topics that a share group has subscribed to. A topic that is created under such a name is read from
-//! its beginning, whether the group has members at that time or not (Q1).
+//! The names of the topics that a group has read, or that a share group has subscribed to. A topic that is created
+//! under such a name is read from its beginning, whether the group has members at that time or not (Q1).
 //!
 //! **Example**: a queue with `share.auto.offset.reset=latest` reads `jobs`, and its workers stop. The topic is deleted,
 //! is created again, and gets the offsets 0 to 9. The next worker begins at offset 0, and not at 10.
 
 use std::collections::BTreeSet;
 
-use highwater_types::TopicName;
+use highwater_types::{FeatureLevel, TopicName};
 
 use crate::Topics;
 use crate::group::state::Group;
@@ -23,14 +23,14 @@ impl Group {
         }
     }
 
-    /// Remembers the names of the topics that a share group reads, and those to which its members are subscribed. Call
-    /// it after the group has begun to read those that exist. Beyond [`TOPIC_NAMES_MAX`], all earlier names are
-    /// forgotten.
+    /// Remembers the names of the topics that the group reads, and those to which the members of a share group are
+    /// subscribed. Call it after the group has begun to read those that exist. Beyond [`TOPIC_NAMES_MAX`], all earlier
+    /// names are forgotten.
     pub(in crate::group) fn remember_topic_names(&mut self, topics: &Topics) {
-        if !self.is_share {
+        if !self.is_share && topics.feature_level() < FeatureLevel::V0_8 {
             return;
         }
-        let subscribed = self.members.values().flat_map(|member| &member.subscription.topics);
+        let subscribed = self.members.values().filter(|_| self.is_share).flat_map(|member| &member.subscription.topics);
         let read = self.first_partitions.keys().filter_map(|id| Some(topics.get(*id)?.name.clone()));
         let current: BTreeSet<TopicName> =
             subscribed.filter_map(|name| TopicName::new(name).ok()).chain(read).collect();

@@ -108,3 +108,58 @@ fn unused_groups_are_deleted_when_they_hold_half_of_the_memory() {
     world.pass(DAY * 8);
     assert_eq!(world.group_names(), ["b", "c"]);
 }
+
+/// Returns a world at this feature level, with an empty group that has read the topic in one of three ways.
+fn with_stopped_consumer(kind: &str, level: FeatureLevel) -> World {
+    let mut world = World::new();
+    world.change_topics(topic_of(4).with_feature_level(level));
+    match kind {
+        "classic" => {
+            world.consumers(&[("a", &[0, 1, 2, 3])]);
+            world.leave(Some(&member("a")), None).unwrap();
+        }
+        "KIP-848" => {
+            world.ask(Request::Heartbeat(other_beat(0))).unwrap();
+            world.ask(Request::Heartbeat(other_beat(-1))).unwrap();
+        }
+        _ => world.commit(None, 7).unwrap(),
+    }
+    world
+}
+
+#[test]
+fn an_empty_group_reads_a_topic_that_is_created_again_from_its_start() {
+    for kind in ["classic", "KIP-848", "only offsets"] {
+        let mut world = with_stopped_consumer(kind, FeatureLevel::V0_8);
+        world.load();
+        assert_eq!(world.added_later(), [], "{kind}");
+        world.change_topics(Topics::default().with_feature_level(FeatureLevel::V0_8));
+        world.pass(DAY * 30);
+        world.topics = recreated().with_feature_level(FeatureLevel::V0_8);
+        world.load();
+        assert_eq!(world.added_later(), [0, 1], "{kind}");
+        world.ask(Request::DeleteGroup(group())).unwrap();
+        assert_eq!(world.group_names(), [""; 0], "{kind}");
+    }
+}
+
+#[test]
+fn an_empty_group_notices_a_topic_that_is_created_again_during_a_failover() {
+    for kind in ["classic", "KIP-848"] {
+        let mut world = with_stopped_consumer(kind, FeatureLevel::V0_8);
+        world.topics = recreated().with_feature_level(FeatureLevel::V0_8);
+        world.load();
+        assert_eq!(world.added_later(), [0, 1], "{kind}");
+    }
+}
+
+#[test]
+fn topic_names_are_stored_once_the_upgrade_is_finalized_and_are_deleted_with_the_offsets() {
+    let mut world = with_stopped_consumer("classic", FeatureLevel::INITIAL);
+    assert!(world.shard.group(&group()).topic_names.is_empty());
+    world.change_topics(topic_of(4).with_feature_level(FeatureLevel::V0_8));
+    assert_eq!(world.shard.group(&group()).topic_names.len(), 1);
+    world.ask(Request::DeleteOffsets { group: group(), partitions: vec![tp(0)] }).unwrap();
+    world.load();
+    assert_eq!(world.added_later(), []);
+}
