@@ -73,7 +73,7 @@ pub(crate) async fn refresh(mirror: &RunningMirror) -> Result<(), SourceError> {
     names.iter().find(is_hidden).map_or(Ok(()), |name| source_topic(&metadata, name).map(drop))
 }
 
-/// Deletes the records that the source has deleted, as far as they are committed here.
+/// Deletes the records that the source has deleted, as far as they are committed here and no queue needs them.
 async fn follow_log_start(mirror: &RunningMirror, watched: &Watched, source_start: Offset) {
     watched.progress.lock().note_source_start(source_start);
     let Ok(partition) = mirror.broker.api.partitions.find(watched.tp) else { return };
@@ -82,6 +82,7 @@ async fn follow_log_start(mirror: &RunningMirror, watched: &Watched, source_star
     let before = source_start.min(here.high_watermark);
     if here.log_start < before {
         // After a failure, the next round tries again.
-        let _ = partition.delete_mirrored(before).await;
+        let api = &mirror.broker.api;
+        api.partitions.follow_source_deletion(&partition, before, api.clock.expiry_time()).await;
     }
 }

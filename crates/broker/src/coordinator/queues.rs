@@ -123,7 +123,15 @@ impl Coordinators {
         shard: PartitionId,
         topics: BTreeSet<TopicId>,
     ) -> Result<BTreeMap<TopicPartition, Offset>, RequestError> {
-        match self.groups.call(shard, Request::FindQueueStarts(topics)).await {
+        let is_mirrored =
+            |id: &TopicId| self.partitions.image().topic(*id).is_some_and(|topic| topic.unpromoted_mirror().is_some());
+        // Outdated metadata may lack a promotion, after which all queues count.
+        let mirrored = if topics.iter().any(is_mirrored) && self.partitions.confirm_metadata().await {
+            topics.iter().copied().filter(is_mirrored).collect()
+        } else {
+            BTreeSet::new()
+        };
+        match self.groups.call(shard, Request::FindQueueStarts { topics, mirrored }).await {
             Ok(Response::QueueStarts(starts)) => Ok(starts),
             Ok(other) => Err(unexpected_response(&other)),
             Err(error) => Err(call_error(error, &self.partitions.image(), Error::code)),

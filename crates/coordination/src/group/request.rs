@@ -194,7 +194,11 @@ pub enum Request {
     ListGroups,
     CountGroups,
     /// Asks for the lowest offset that a queue has not finished, in each partition of these topics that a queue reads.
-    FindQueueStarts(BTreeSet<TopicId>),
+    FindQueueStarts {
+        topics: BTreeSet<TopicId>,
+        /// The topics that are mirrored and not promoted. A queue that has not moved here needs none of their records.
+        mirrored: BTreeSet<TopicId>,
+    },
     /// Asks for the progress of a group, or of all consumer groups if it is `None`.
     DescribeProgress(Option<GroupId>),
     DescribeGroup(GroupId),

@@ -248,7 +248,9 @@ impl GroupShard {
                 written(Response::Deleted, self.delete_unchanged_offsets(&group, &offsets))
             }
             Request::CountGroups => Ok((Response::Counted(self.count()), None)),
-            Request::FindQueueStarts(topics) => Ok((Response::QueueStarts(self.queue_starts(&topics)), None)),
+            Request::FindQueueStarts { topics, mirrored } => {
+                Ok((Response::QueueStarts(self.queue_starts(&topics, &mirrored)), None))
+            }
             Request::DescribeProgress(group) => Ok((Response::Progress(self.progress(now, group.as_ref())?), None)),
             Request::ListGroups => Ok((Response::Groups(self.list()), None)),
             Request::DescribeGroup(group) => Ok((Response::Group(self.describe(&group)?), None)),
@@ -538,7 +540,7 @@ impl Shard for GroupShard {
 
     /// Retention waits for this response, and has to be able to free a full disk.
     fn is_served_without_appends(request: &Request) -> bool {
-        matches!(request, Request::FindQueueStarts(_))
+        matches!(request, Request::FindQueueStarts { .. })
     }
 
     fn may_split(before: &CoordinatorRecord, after: &CoordinatorRecord) -> bool {

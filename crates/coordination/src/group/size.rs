@@ -202,7 +202,7 @@ impl GroupShard {
             | Request::DeleteUnchangedOffsets(..)
             | Request::ListGroups
             | Request::CountGroups
-            | Request::FindQueueStarts(_)
+            | Request::FindQueueStarts { .. }
             | Request::DescribeProgress(_)
             | Request::DescribeGroup(_)
             | Request::DeleteGroup(_)

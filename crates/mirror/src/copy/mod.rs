@@ -335,7 +335,7 @@ impl Copier {
         self.image.mirrors.get(&self.mirror.name)?.bytes_per_second_max
     }
 
-    /// Deletes the records that the source has deleted, as far as they are committed here.
+    /// Deletes the records that the source has deleted, as far as they are committed here and no queue needs them.
     fn follow_log_start(&mut self, tp: TopicPartition, position: &MirrorPosition, source_start: Offset) {
         let before = source_start.min(position.high_watermark);
         let Some(cursor) =
@@ -345,9 +345,13 @@ impl Copier {
         };
         cursor.is_deleting = true;
         let partition = cursor.partition.clone();
+        let broker = Arc::clone(&self.mirror.broker);
         self.requests.push(Box::pin(async move {
-            // After a failure, the next response leads here again.
-            let _ = partition.delete_mirrored(before).await;
+            let now = broker.api.clock.expiry_time();
+            // While records remain, each response leads here again. The pause limits the calls to the coordinators.
+            if !broker.api.partitions.follow_source_deletion(&partition, before, now).await {
+                tokio::time::sleep(broker.refresh_interval()).await;
+            }
             Event::Deleted(tp)
         }));
     }

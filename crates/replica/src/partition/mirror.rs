@@ -78,7 +78,7 @@ impl MirrorHandle {
     }
 
     /// Like [`Partition::delete_records`], for records that the source has deleted, whatever `cleanup.policy` says.
-    pub async fn delete_mirrored(&self, before: Offset) -> Result<Offset, PartitionError> {
+    pub(crate) async fn delete_mirrored(&self, before: Offset) -> Result<Offset, PartitionError> {
         self.0.delete_for(Writer::Mirror, Some(before)).await
     }
 

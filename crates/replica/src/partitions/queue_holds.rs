@@ -3,6 +3,7 @@
 //! Only the coordinators know all queues of a partition, because a leader unloads idle ones. So between the plan of a
 //! deletion by age and the deletion, the leader asks all coordinators of groups. If one of them does not respond, the
 //! expired records stay. `retention.bytes` and `retention.queue.wait.max.ms` delete records without asking.
+//! A mirror asks too before it follows a deletion of its source, because it can't tell why the source has deleted.
 //!
 //! **Example**: the records below offset 300 have expired, and `retention.bytes` removes those below 100. Two queues
 //! have finished all records below 250 and 400. The leader deletes the segments below 250.
@@ -14,12 +15,14 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use highwater_env::LogLimiter;
-use highwater_metadata::ClusterImage;
-use highwater_types::{GROUPS_TOPIC, Offset, TopicId, TopicPartition};
+use highwater_metadata::{ClusterImage, TopicState};
+use highwater_types::{
+    GROUPS_TOPIC, IsolationLevel, Offset, OffsetAt, TimestampMs, TopicConfig, TopicId, TopicPartition,
+};
 use parking_lot::Mutex;
 
 use super::Partitions;
-use crate::partition::Expired;
+use crate::partition::{Expired, MirrorHandle};
 
 /// The lowest offset that a queue has not finished, for each partition that a queue reads.
 type QueueStarts = BTreeMap<TopicPartition, Offset>;
@@ -90,6 +93,24 @@ impl Partitions {
         end
     }
 
+    /// Deletes the mirrored records below `before`, which the source has deleted, as far as queues allow. Returns
+    /// whether all of them are gone. `now` is the time by which records expire.
+    pub async fn follow_source_deletion(&self, partition: &MirrorHandle, before: Offset, now: TimestampMs) -> bool {
+        if !self.confirm_metadata().await {
+            return false;
+        }
+        let tp = partition.tp();
+        let image = self.image();
+        let Some(topic) = image.topic(tp.topic) else { return false };
+        let unconditional_end = unconditional_mirrored_end(partition, topic, now).await.min(before);
+        let expired = Expired { end: before, unconditional_end, retention_ms: topic.config().retention_ms };
+        let starts = self.find_queue_starts(expired.waits_for_queues().then_some(tp.topic).into_iter().collect()).await;
+        let end = self.deletable_end(tp, expired, starts.as_ref());
+        partition.leader_positions().is_ok_and(|here| here.log_start < end)
+            && partition.delete_mirrored(end).await.is_ok()
+            && end == before
+    }
+
     /// Returns the end of the expired records that a partition keeps for queues. 0: it keeps none.
     pub fn expired_end(&self, tp: TopicPartition) -> Offset {
         let expired = self.queue_holds.held.lock().get(&tp).copied();
@@ -100,15 +121,36 @@ impl Partitions {
     }
 }
 
+/// Returns the offset below which mirrored records do not wait for queues once the source has deleted them.
+async fn unconditional_mirrored_end(partition: &MirrorHandle, topic: &TopicState, now: TimestampMs) -> Offset {
+    // The effective config of a mirrored topic has no retention.
+    let Ok(config) = TopicConfig::from_overrides(&topic.configs) else { return Offset::ZERO };
+    // The missed records may have had tombstones for the earlier ones.
+    let lacks_tombstones =
+        config.cleanup_policy.compacts() && topic.unpromoted_mirror().is_some_and(|mirror| mirror.missed.is_some());
+    if lacks_tombstones || config.queue_wait_ms_max == Some(0) {
+        return Offset::MAX;
+    }
+    let Some(wait_ms) = config.queue_wait_ms_max else { return Offset::ZERO };
+    let cutoff = now.get().saturating_sub_unsigned(wait_ms.saturating_add(config.retention_ms.unwrap_or(0)));
+    if cutoff <= 0 {
+        return Offset::ZERO;
+    }
+    let at = OffsetAt::Timestamp(TimestampMs::new(cutoff));
+    let first_kept = partition.find_offset(at, IsolationLevel::ReadUncommitted).await;
+    first_kept.map_or(Offset::ZERO, |found| found.offset.unwrap_or(Offset::MAX))
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use highwater_metadata::{Record, TopicState};
+    use highwater_record::{split, stamp};
     use highwater_storage::sim::SimDisk;
     use highwater_types::TopicName;
 
     use super::*;
     use crate::partition::Acks;
-    use crate::testing::{ME, TestReplicas, batch, eventually, partition_of, settings, three_brokers};
+    use crate::testing::{ME, MIRROR_EPOCH, TestReplicas, batch, eventually, partition_of, settings, three_brokers};
 
     /// Plays the coordinators of groups.
     #[derive(Clone, Default)]
@@ -168,6 +210,40 @@ pub(crate) mod tests {
             assert_eq!(log_start(&test, tp), start);
         }
         assert_eq!(test.partitions.expired_end(tp), Offset::ZERO);
+    }
+
+    /// Returns a mirrored partition with four records.
+    async fn mirrored_partition(wait_ms: &str) -> (TestReplicas, MirrorHandle, Coordinators) {
+        let mut test = TestReplicas::start().await;
+        let coordinators = Coordinators::connect(&mut test);
+        let tp = test.create_mirrored_topic(&[ME], &[("retention.queue.wait.max.ms", wait_ms)]).await;
+        let partition = test.partition(tp).for_mirror();
+        let mut bytes = batch(&["a", "b", "c", "d"]).to_vec();
+        stamp(&mut bytes, Offset::ZERO, MIRROR_EPOCH);
+        partition.append_mirrored(MIRROR_EPOCH, &split(bytes.into()).unwrap()).unwrap();
+        eventually(|| test.high_watermark(tp) == 4).await;
+        (test, partition, coordinators)
+    }
+
+    #[tokio::test]
+    async fn a_mirror_follows_the_deletions_of_its_source_as_far_as_queues_have_finished() {
+        let (test, partition, coordinators) = mirrored_partition("-1").await;
+        let tp = partition.tp();
+        let follow = || test.partitions.follow_source_deletion(&partition, Offset::new(3), TimestampMs::new(1));
+        assert_eq!((follow().await, log_start(&test, tp)), (false, 0), "the coordinators do not respond");
+        coordinators.set_start(tp, 2);
+        assert_eq!((follow().await, log_start(&test, tp)), (false, 2));
+        coordinators.set_start(tp, 4);
+        assert_eq!((follow().await, log_start(&test, tp)), (true, 3));
+    }
+
+    #[tokio::test]
+    async fn the_limit_of_the_wait_for_queues_applies_to_a_mirrored_topic() {
+        for (wait_ms, now, start) in [("0", 1, 3), ("1000", 1, 0), ("1000", i64::MAX / 2, 3)] {
+            let (test, partition, _) = mirrored_partition(wait_ms).await;
+            test.partitions.follow_source_deletion(&partition, Offset::new(3), TimestampMs::new(now)).await;
+            assert_eq!(log_start(&test, partition.tp()), start, "{wait_ms} at {now}");
+        }
     }
 
     #[tokio::test]

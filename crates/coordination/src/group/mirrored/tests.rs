@@ -62,6 +62,20 @@ fn m3_copies_follow_the_source_until_the_last_one_also_across_a_new_coordinator(
 }
 
 #[test]
+fn a_queue_holds_mirrored_records_once_it_has_moved_or_the_topic_is_promoted() {
+    let topic = topic(7, false);
+    let starts = |world: &World, mirrored: &[TopicId]| {
+        let starts = world.shard.queue_starts(&[topic.id].into(), &mirrored.iter().copied().collect());
+        starts.into_values().map(Offset::get).collect::<Vec<_>>()
+    };
+    let mut world = World::new();
+    world.copy(OffsetsCopy { is_queue: true, ..copy_of(topic, &[40]) });
+    assert_eq!((starts(&world, &[topic.id]), starts(&world, &[])), (vec![], vec![40]));
+    world.copy(OffsetsCopy { is_queue: true, ..last_copy_of(topic, &[50]) });
+    assert_eq!(starts(&world, &[topic.id]), [50]);
+}
+
+#[test]
 fn a_moved_partition_keeps_its_last_copy_across_commits_and_a_new_coordinator() {
     for moves_by_commit in [false, true] {
         let mut world = World::new();

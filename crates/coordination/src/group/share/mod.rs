@@ -132,7 +132,7 @@ impl GroupShard {
             | Request::FetchOffsets { .. }
             | Request::ListGroups
             | Request::CountGroups
-            | Request::FindQueueStarts(_)
+            | Request::FindQueueStarts { .. }
             | Request::DescribeProgress(_)
             | Request::DescribeGroup(_)
             | Request::DescribeMirrorTarget(_)

@@ -41,16 +41,31 @@ impl GroupShard {
     }
 
     /// Returns the lowest offset that a queue has not finished, for each partition of `topics` that a queue reads. A
-    /// partition that was added later and has no state yet is read from its beginning.
-    pub(in crate::group) fn queue_starts(&self, topics: &BTreeSet<TopicId>) -> BTreeMap<TopicPartition, Offset> {
+    /// partition that was added later and has no state yet is read from its beginning. In the `mirrored` topics, a
+    /// queue that only has copies of the source's offsets does not count.
+    pub(in crate::group) fn queue_starts(
+        &self,
+        topics: &BTreeSet<TopicId>,
+        mirrored: &BTreeSet<TopicId>,
+    ) -> BTreeMap<TopicPartition, Offset> {
         let mut starts = BTreeMap::new();
-        for ReplayedGroup { group, shares, .. } in self.groups.values().filter(|entry| entry.group.is_share) {
-            for (topic, first) in group.first_partitions.iter().filter(|(topic, _)| topics.contains(topic)) {
+        for ReplayedGroup { group, shares, mirror_marks, .. } in
+            self.groups.values().filter(|entry| entry.group.is_share)
+        {
+            let topics_with = |has_moved: bool| -> BTreeSet<TopicId> {
+                mirror_marks.iter().filter(|(_, mark)| mark.has_moved == has_moved).map(|(tp, _)| tp.topic).collect()
+            };
+            let at_source = &topics_with(false) - &topics_with(true);
+            let is_read = |topic: TopicId| {
+                let is_copy = group.members.is_empty() && mirrored.contains(&topic) && at_source.contains(&topic);
+                topics.contains(&topic) && !is_copy
+            };
+            for (topic, first) in group.first_partitions.iter().filter(|(topic, _)| is_read(**topic)) {
                 let added = *first..self.topics.get(*topic).map_or(0, TopicInfo::partitions);
                 let added = added.map(|index| TopicPartition::new(*topic, PartitionId::new(index)));
                 starts.extend(added.filter(|tp| !shares.contains_key(tp)).map(|tp| (tp, Offset::ZERO)));
             }
-            for (tp, stored) in shares.iter().filter(|(tp, _)| topics.contains(&tp.topic)) {
+            for (tp, stored) in shares.iter().filter(|(tp, _)| is_read(tp.topic)) {
                 let start = stored.window.start();
                 starts.entry(*tp).and_modify(|lowest: &mut Offset| *lowest = start.min(*lowest)).or_insert(start);
             }

@@ -180,11 +180,12 @@ fn a_queue_without_workers_follows_the_name_of_its_topic_until_its_offsets_are_d
 
 #[test]
 fn the_start_of_a_partition_is_the_lowest_offset_that_one_of_its_queues_has_not_finished() {
-    let starts =
-        |world: &mut World, topic| match world.ask(Request::FindQueueStarts([TopicId::from_u128(topic)].into())) {
-            Ok(Response::QueueStarts(starts)) => starts.into_iter().map(|(tp, at)| (tp, at.get())).collect::<Vec<_>>(),
-            other => panic!("{other:?}"),
-        };
+    let starts = |world: &mut World, topic| match world
+        .ask(Request::FindQueueStarts { topics: [TopicId::from_u128(topic)].into(), mirrored: [].into() })
+    {
+        Ok(Response::QueueStarts(starts)) => starts.into_iter().map(|(tp, at)| (tp, at.get())).collect::<Vec<_>>(),
+        other => panic!("{other:?}"),
+    };
     let mut world = World::new();
     assert_eq!(starts(&mut world, 1), []);
     world.reset(10).unwrap();
