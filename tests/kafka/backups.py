@@ -162,11 +162,11 @@ def delete_topic(cluster, topic):
     return topic_id
 
 
-def committed(cluster, group, topic, new_offset=None):
+def committed(cluster, group, topic, new_offset=None, partition=0):
     with contextlib.closing(Confluent(cluster.kafka).consumer(**{"group.id": group})) as consumer:
         if new_offset is not None:
-            consumer.commit(offsets=[confluent_kafka.TopicPartition(topic, 0, new_offset)], asynchronous=False)
-        return consumer.committed([confluent_kafka.TopicPartition(topic, 0)], timeout=SOON_S)[0].offset
+            consumer.commit(offsets=[confluent_kafka.TopicPartition(topic, partition, new_offset)], asynchronous=False)
+        return consumer.committed([confluent_kafka.TopicPartition(topic, partition)], timeout=SOON_S)[0].offset
 
 
 def values(cluster, topic, partition=0):

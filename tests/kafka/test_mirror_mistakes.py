@@ -318,3 +318,12 @@ def test_adoption_names_all_unrelated_topics_even_if_compaction_has_hidden_the_d
     until("the source is compacted", lambda: offsets(source, names[0])[0] > 3)
     rejection = mirror.rejection("create", "--adopt")
     assert f"{names[0]}-0: the source has none of" in rejection and f"{names[1]}-0: the source has another" in rejection
+
+
+def test_a_partition_that_was_added_after_its_group_began_is_read_from_its_start(source, cluster, mirror):
+    topic, group = create_topic(source, mirror.named("orders")), mirror.named("billing")
+    write(source, topic, range(3))
+    committed(source, group, topic, 3)
+    source.command("topic", "alter", topic, "--partitions", 2, "--yes")
+    mirror.run("create", "--wait")
+    until("the added partition has offset 0", lambda: committed(cluster, group, topic, partition=1) == 0)

@@ -286,3 +286,18 @@ def test_restored_metadata_gets_its_newer_configs_partitions_and_topics_back(bin
         confirm_configs(cluster)
         next_catalog(cluster)
         assert CLONE_WARNING not in cluster.brokers[1].log()
+
+
+def test_a_partition_that_was_added_after_its_group_began_is_restored_with_offset_0(binary, tmp_path):
+    (bucket := tmp_path / "bucket").mkdir()
+    with running(binary, tmp_path / "old", 1, bucket) as old:
+        create(old, "grown", *TIERED)
+        upload(old, "grown", "read")
+        committed(old, "billing", "grown", 1)
+        old.command("topic", "alter", "grown", "--partitions", 2, "--yes")
+        until("the group knows the partition", lambda: committed(old, "billing", "grown", partition=1) == 0)
+        upload(old, "grown", "unread", partition=1)
+        next_catalog(old)
+    with running(binary, tmp_path / "new", 1, bucket) as new:
+        restore(new, "cluster")
+        assert [committed(new, "billing", "grown", partition=index) for index in (0, 1)] == [1, 0]

@@ -9,7 +9,7 @@ use highwater_proto::MESSAGE_SIZE_MAX;
 use highwater_proto::internal::group_backups_client::GroupBackupsClient;
 use highwater_proto::internal::{ExportGroupsRequest, ImportGroupRequest};
 use highwater_types::{
-    ErrorCode, GROUPS_TOPIC, GroupId, LeaderEpoch, PUBLISHER_PREFIX, PartitionId, RequestError, TopicPartition,
+    ErrorCode, GROUPS_TOPIC, GroupId, LeaderEpoch, Offset, PUBLISHER_PREFIX, PartitionId, RequestError, TopicPartition,
 };
 use tonic::transport::Channel;
 
@@ -107,7 +107,7 @@ impl Coordinators {
     }
 
     /// Returns the offsets of a group, which need not exist. Also returns the partitions whose offset is not stored: a
-    /// queue begins at their start, because they were created after it had subscribed.
+    /// group begins at their start, because they were created after it had subscribed.
     async fn read_group(
         &self,
         id: &GroupId,
@@ -120,9 +120,16 @@ impl Coordinators {
             Request::FetchOffsets { group: id.clone(), partitions: None, require_stable: false, member: None }
         };
         let offsets = match self.groups.call_for(id.as_str(), request).await.map_err(group_error) {
-            Ok(Response::Offsets { found, .. }) => {
+            Ok(Response::Offsets { found, added_later }) => {
                 let committed = found.into_iter().filter_map(|(tp, found)| Some((tp, found.ok()??)));
-                committed.map(|(tp, committed)| (tp, committed.offset, committed.metadata)).collect()
+                let mut offsets: Vec<_> =
+                    committed.map(|(tp, committed)| (tp, committed.offset, committed.metadata)).collect();
+                not_stored = added_later;
+                for (tp, ..) in &offsets {
+                    not_stored.remove(tp);
+                }
+                offsets.extend(not_stored.iter().map(|tp| (*tp, Offset::ZERO, String::new())));
+                offsets
             }
             Ok(Response::Share(ShareResponse::Described { partitions, without_state, .. })) => {
                 not_stored = without_state;

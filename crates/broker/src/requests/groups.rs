@@ -69,7 +69,8 @@ pub struct FetchOffsets {
 pub struct FetchedOffsets {
     /// `None`: nothing is committed for this partition.
     pub offsets: Vec<(TopicPartition, Result<Option<CommittedOffset>, RequestError>)>,
-    /// Partitions that were added after the group had begun to read their topic.
+    /// Partitions that were added after the group had begun to read their topic. If the request has named no
+    /// partitions, `offsets` lacks those without a commit.
     pub added_later: BTreeSet<TopicPartition>,
 }
 
@@ -415,7 +416,7 @@ impl CoordinatorRequests {
         let FetchOffsets { group, partitions, require_stable, member } = fetch;
         let asks_for_all = partitions.is_none();
         let request = Request::FetchOffsets { group: group.clone(), partitions, require_stable, member };
-        let (found, added_later) = match self.ask_group(&group, request).await? {
+        let (found, mut added_later) = match self.ask_group(&group, request).await? {
             Response::Offsets { found, added_later } => (found, added_later),
             other => return Err(unexpected_response(&other)),
         };
@@ -430,6 +431,7 @@ impl CoordinatorRequests {
             let committed = permissions.check(tp.topic).and_then(|()| committed.map_err(|Unstable| unstable()));
             offsets.push((tp, committed.map(|found| found.map(|found| without_impossible_epoch(&image, tp, found)))));
         }
+        added_later.retain(|tp| !asks_for_all || permissions.allows(tp.topic));
         let mut errors = offsets.iter().filter_map(|(_, committed)| committed.as_ref().err());
         if let Some(error) = errors.find(|error| error.code == ErrorCode::UnstableOffsetCommit) {
             self.note_error(caller, ResourceKind::Group, group.as_str(), error);

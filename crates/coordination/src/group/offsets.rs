@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
-use highwater_types::{Generation, GroupId, InstanceId, MemberEpoch, MemberId, TimestampMs, TopicPartition};
+use highwater_types::{
+    Generation, GroupId, InstanceId, MemberEpoch, MemberId, PartitionId, TimestampMs, TopicId, TopicPartition,
+};
 
 use super::request::Unstable;
 use super::shard::GroupShard;
 use super::state::ReplayedGroup;
 use super::{CommittedOffset, Error, OffsetCommit, OffsetsInTransaction, Request, Response, record};
-use crate::{Now, Write};
+use crate::{Now, TopicInfo, Write};
 
 /// The member that sends a request, with the epoch that it states. `None`: the sender is not a member.
 type StatedMember = Option<(MemberId, MemberEpoch)>;
@@ -93,7 +95,8 @@ impl GroupShard {
         if tp.partition.get() < topic.partitions() { Ok(()) } else { Err(Error::UnknownPartition(tp)) }
     }
 
-    /// Returns the committed offsets of these partitions. `None`: of all partitions that have one.
+    /// Returns the committed offsets of these partitions. `None`: of all partitions that have one. The response then
+    /// names all partitions that were added later, also those without an offset.
     pub(super) fn fetch(
         &self,
         id: &GroupId,
@@ -107,8 +110,15 @@ impl GroupShard {
         if !self.classic.get(id).is_some_and(|classic| classic.has_members()) {
             entry.check_reader(id, who, partitions.as_deref())?;
         }
+        let added_to = |(&topic, &first): (&TopicId, &u32)| {
+            let added = first..self.topics.get(topic).map_or(0, TopicInfo::partitions);
+            added.map(move |index| TopicPartition::new(topic, PartitionId::new(index)))
+        };
+        let added_later = match &partitions {
+            Some(named) => named.iter().filter(|tp| entry.group.was_added_later(tp)).copied().collect(),
+            None => entry.group.first_partitions.iter().flat_map(added_to).collect(),
+        };
         let partitions = partitions.unwrap_or_else(|| entry.partitions());
-        let added_later = partitions.iter().filter(|tp| entry.group.was_added_later(tp)).copied().collect();
         let found = partitions.into_iter().map(|tp| (tp, entry.fetch(&tp, require_stable))).collect();
         Ok(Response::Offsets { found, added_later })
     }

@@ -6,7 +6,7 @@ use highwater_broker::requests::{CommitOffsets, CommitResults, FetchOffsets, Fet
 use highwater_coordination::group::{self, CommittedOffset};
 use highwater_metadata::ClusterImage;
 use highwater_security::Operation;
-use highwater_types::{ErrorCode, LeaderEpoch, Offset, RequestError, TopicId, TopicPartition};
+use highwater_types::{ErrorCode, LeaderEpoch, Offset, RequestError, TimestampMs, TopicId, TopicPartition};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
 use kafka_protocol::messages::offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
@@ -305,7 +305,7 @@ impl Handler for OffsetFetch {
 /// A request for the committed offsets of one group.
 struct OffsetQuery {
     group: GroupId,
-    /// The indexes of partitions. `None`: all partitions that have a committed offset.
+    /// The indexes of partitions. `None`: all partitions that have a committed offset or were added later.
     topics: Option<ByTopic<i32>>,
     /// The member's id and epoch. The id is empty if the client has not stated one.
     member: (String, i32),
@@ -376,16 +376,23 @@ async fn fetch(call: &Call, query: OffsetQuery) -> Result<ByTopic<PartitionOffse
             return Err((error, query.topics.unwrap_or_default()));
         }
     };
-    let Some(topics) = query.topics else { return Ok(by_topic(&image, &offsets)) };
-    let found: BTreeMap<_, _> = offsets.into_iter().collect();
+    let mut found: BTreeMap<_, _> = offsets.into_iter().collect();
+    // Without an offset, a consumer would begin at the end, and skip what was written before it noticed the partition.
+    // So would one in a cluster that mirrors the offsets.
+    for tp in added_later {
+        if let Ok(committed) = found.entry(tp).or_insert(Ok(None)) {
+            committed.get_or_insert_with(|| CommittedOffset {
+                offset: Offset::ZERO,
+                leader_epoch: LeaderEpoch::NONE,
+                metadata: String::new(),
+                at: TimestampMs::NONE,
+            });
+        }
+    }
+    let Some(topics) = query.topics else { return Ok(by_topic(&image, &Vec::from_iter(found))) };
     let of_topic = |(name, indexes): (TopicName, Vec<i32>)| {
-        let offset_of = |index: i32| match find(&name, index).map(|tp| found.get_key_value(&tp)) {
-            // Without an offset, a consumer would begin at the end, and skip what was written before it noticed the
-            // partition.
-            Ok(Some((tp, Ok(None)))) if added_later.contains(tp) => {
-                PartitionOffset { offset: 0, ..PartitionOffset::none(index) }
-            }
-            Ok(Some((_, committed))) => PartitionOffset::new(index, committed),
+        let offset_of = |index: i32| match find(&name, index).map(|tp| found.get(&tp)) {
+            Ok(Some(committed)) => PartitionOffset::new(index, committed),
             // A topic that does not exist has no offsets.
             Ok(None) | Err(ResponseError::UnknownTopicOrPartition) => PartitionOffset::none(index),
             Err(error) => PartitionOffset { error: error.code(), ..PartitionOffset::none(index) },

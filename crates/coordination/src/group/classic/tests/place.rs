@@ -55,6 +55,16 @@ fn a_classic_group_knows_its_added_partitions_after_a_failover_and_a_pause() {
 }
 
 #[test]
+fn a_fetch_of_all_offsets_names_the_added_partitions_without_a_commit() {
+    let mut world = World::new();
+    world.commit(None, 7).unwrap();
+    world.change_topics(topic_of(5));
+    let request = Request::FetchOffsets { group: group(), partitions: None, require_stable: false, member: None };
+    let Ok(Response::Offsets { found, added_later }) = world.ask(request) else { panic!() };
+    assert_eq!((found.len(), Vec::from_iter(added_later)), (1, vec![tp(4)]));
+}
+
+#[test]
 fn all_partitions_of_a_topic_that_is_created_again_under_a_classic_group_are_added_ones() {
     for fails_over in [false, true] {
         let mut world = World::new();
