@@ -327,3 +327,15 @@ def test_a_partition_that_was_added_after_its_group_began_is_read_from_its_start
     source.command("topic", "alter", topic, "--partitions", 2, "--yes")
     mirror.run("create", "--wait")
     until("the added partition has offset 0", lambda: committed(cluster, group, topic, partition=1) == 0)
+
+
+def test_a_group_without_copied_offsets_waits_for_an_unreachable_source(source, cluster, mirror, topic):
+    group = mirror.named("billing")
+    cluster.brokers[1].kill()
+    mirror.point_at(NOWHERE)
+    committed(source, group, topic, 7)
+    cluster.brokers[1].start()
+    with member(ConfluentMember, cluster, group, topic) as new:
+        assert "fail-over" in mirror.until_group(group, "waiting")["reason"]
+        mirror.point_at(source.kafka)
+        assert until_seen(new, 3) == [7, 8, 9]

@@ -5,7 +5,8 @@
 //! 2. It leaves. The coordinator reads the offsets again, and waits until the partition has reached 500 here.
 //! 3. It stores 500 as the group's own offset, and admits all three.
 //!
-//! While the source is away, only the groups wait that have copied offsets. All others must not depend on a mirror.
+//! While the source is away, the groups wait that have copied offsets. So does a group without offsets, until a list of
+//! the source's groups has shown that it is not among them. All others must not depend on a mirror.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -98,17 +99,20 @@ async fn try_to_move(mirror: &RunningMirror, group: &GroupId) -> Result<Option<S
     // The source may have listed the group, although none of its offsets could be stored yet.
     let is_listed = mirror.groups.listed.lock().get(group).is_some_and(|listed| !listed.report.has_moved);
     let must_ask = has_moved.map_or(is_listed, |has_moved| !has_moved);
-    if target.has_members || has_moved == Some(true) || (!must_ask && mirror.source.problem().is_some()) {
+    let is_known = must_ask || target.offsets.keys().all(|tp| topics.all().any(|topic| topic.id == tp.topic));
+    // After the last cut-over, the source may be gone for good.
+    let is_following = topics.all().any(|topic| topics.topic(topic.id).unpromoted_mirror().is_some());
+    let needs_response = must_ask || (is_known && is_following && mirror.groups.may_be_at_source(group));
+    if target.has_members || has_moved == Some(true) || (!needs_response && mirror.source.problem().is_some()) {
         return Ok(None);
     }
-    let is_known = must_ask || target.offsets.keys().all(|tp| topics.all().any(|topic| topic.id == tp.topic));
     let asked = timeout(SOURCE_TIMEOUT, Box::pin(last_offsets(mirror, &topics, group, is_known))).await;
     let (is_queue, offsets) =
         match asked.unwrap_or_else(|_| Err(Obstacle::Unknown("the source does not respond".to_owned()))) {
             Ok(last) => last,
             Err(Obstacle::Wait(reason)) => return Ok(Some(reason)),
             Err(Obstacle::Unknown(reason)) => {
-                return Ok(must_ask.then(|| {
+                return Ok(needs_response.then(|| {
                     format!("{reason}; if the source is gone, run `highwater mirror fail-over {}`", mirror.name)
                 }));
             }

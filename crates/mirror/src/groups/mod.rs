@@ -26,6 +26,7 @@ use self::offsets::{Evidence, GroupTopics};
 pub(crate) use self::publishers::forget_publishers;
 use self::round::{Memory, Round, Scope};
 use self::split::{Sides, SplitWatch};
+use crate::patterns::Patterns;
 use crate::service::RunningMirror;
 use crate::source::SourceGroup;
 use crate::verify::Outcome;
@@ -43,8 +44,16 @@ const EARLY_ROUNDS: u32 = 3;
 pub(crate) struct KnownGroups {
     listed: Mutex<BTreeMap<GroupId, ListedGroup>>,
     waiting: Mutex<BTreeMap<GroupId, Arc<Wait>>>,
+    /// `None`: the source has not listed all its groups since this broker started.
+    at_source: Mutex<Option<SourceListing>>,
     /// Locked during a round, so that no round stores older offsets than the one before.
     round: tokio::sync::Mutex<Memory>,
+}
+
+/// The source's groups that match `patterns`, whichever broker coordinates them here.
+struct SourceListing {
+    patterns: Arc<Patterns>,
+    groups: BTreeSet<GroupId>,
 }
 
 /// A group of the source, as of the last round.
@@ -55,6 +64,25 @@ struct ListedGroup {
 }
 
 impl KnownGroups {
+    /// Notes the source's groups that match `patterns`. An incomplete list only adds to the last complete one.
+    fn note_listing(&self, patterns: Arc<Patterns>, groups: &[SourceGroup], is_complete: bool) {
+        let ids = groups.iter().map(|group| group.id.clone());
+        let mut at_source = self.at_source.lock();
+        if is_complete {
+            *at_source = Some(SourceListing { patterns, groups: ids.collect() });
+        } else if let Some(listing) = at_source.as_mut() {
+            listing.groups.extend(ids);
+        }
+    }
+
+    /// Returns true unless the last complete list of the source's groups shows that the source did not have the group.
+    fn may_be_at_source(&self, group: &GroupId) -> bool {
+        let at_source = self.at_source.lock();
+        at_source
+            .as_ref()
+            .is_none_or(|listing| listing.groups.contains(group) || !listing.patterns.has_group(group.as_str()))
+    }
+
     /// Returns the groups of the last round that had not moved.
     fn unmoved(&self) -> impl Iterator<Item = GroupId> + use<> {
         let listed = self.listed.lock();

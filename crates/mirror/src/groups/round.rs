@@ -127,7 +127,9 @@ impl RunningMirror {
             memory.unmatched = self.patterns().unmatched(metadata.topics.keys(), &image);
             memory.topics_listed = current.map(|mirror| (Instant::now(), Arc::clone(mirror)));
         }
-        let (mut groups, errors) = self.source.groups(&metadata, &self.patterns()).await;
+        let patterns = self.patterns();
+        let (mut groups, errors) = self.source.groups(&metadata, &patterns).await;
+        self.groups.note_listing(patterns, &groups, errors.is_empty());
         problems.extend(errors.into_iter().map(String::from));
         if !groups.is_empty() {
             problems.extend(self.broker.coordinators.create_groups_topic().await.err().map(|error| error.message));
