@@ -16,6 +16,7 @@ from backups import (
     confirm_configs,
     create,
     delete_topic,
+    finding,
     next_catalog,
     ranges,
     rejection,
@@ -301,3 +302,22 @@ def test_a_partition_that_was_added_after_its_group_began_is_restored_with_offse
     with running(binary, tmp_path / "new", 1, bucket) as new:
         restore(new, "cluster")
         assert [committed(new, "billing", "grown", partition=index) for index in (0, 1)] == [1, 0]
+
+
+def test_a_restore_keeps_the_expired_jobs_of_a_queue_and_ends_only_its_own_pause(binary, tmp_path):
+    (bucket := tmp_path / "bucket").mkdir()
+    with running(binary, tmp_path / "old", 1, bucket) as old:
+        create(old, "jobs", *TIERED)
+        upload(old, "jobs", "done", "waiting")
+        old.command("queue", "create", "workers", "--topic", "jobs", "--from", "offset:1")
+        # These topics are restored between `jobs` and the groups, which gives retention time.
+        old.command("topic", "create", *(f"later-{number}" for number in range(100)), "-p", 1, "-r", 1)
+        next_catalog(old)
+    with running(binary, tmp_path / "new", 1, bucket) as new:
+        restored = restore(new, "cluster", "-c", "retention.ms=1")
+        assert "Those from 1 on wait for a queue" in str(restored) and "stay paused" not in str(restored)
+        until("the finished job expires", lambda: tier_status(new, "jobs")["start_offset"] > 0)
+        assert values(new, "jobs") == ["waiting"]
+        new.command("cluster", "config", "set", "log.deletion.paused=true")
+        assert "stay paused" in attempt(new, "restore", "cluster").stderr
+        until("deletion is still paused", lambda: finding(new, "deletion_paused"))

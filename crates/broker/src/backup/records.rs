@@ -262,7 +262,17 @@ impl<'a> RecordSearch<'a> {
         let is_overdue =
             start_at_age(retention_ms.saturating_add(EXPIRY_GRACE_MS.min(retention_ms))).await? > tier.start;
         let offsets = format!("the offsets {}..{kept} of {}", tier.start, self.name);
-        Ok(Some((format!("{offsets} expire immediately by retention.ms={retention_ms}"), is_overdue)))
+        let queue_starts = self.source.catalog.groups().filter(|group| group.is_queue).flat_map(|queue| &queue.offsets);
+        let needed = queue_starts.filter(|(tp, ..)| *tp == self.tp).map(|(_, start, _)| *start).min();
+        let message = match needed.filter(|needed| *needed < kept) {
+            Some(needed) => format!(
+                "{offsets} are past retention.ms={retention_ms}. Those from {} on wait for a queue if `restore \
+                 cluster` restores it. All others expire immediately",
+                needed.max(tier.start)
+            ),
+            None => format!("{offsets} expire immediately by retention.ms={retention_ms}"),
+        };
+        Ok(Some((message, is_overdue)))
     }
 
     /// Finds the newest snapshot.

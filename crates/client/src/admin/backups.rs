@@ -6,11 +6,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use highwater_proto::v1::backups_client::BackupsClient;
 use highwater_proto::{MESSAGE_SIZE_MAX, v1};
-use highwater_types::backup::{Backup, FlushProgress, PendingUpload, RestoreOptions, RestoredTopic, TakeOverOptions};
-use highwater_types::{ErrorCode, TimestampMs};
+use highwater_types::backup::{
+    BackedUpRecords, Backup, FlushProgress, PendingUpload, RestoreOptions, RestoredTopic, TakeOverOptions,
+};
+use highwater_types::cluster_config::DELETION_PAUSED_KEY;
+use highwater_types::{ErrorCode, Outcome, TimestampMs};
 use tonic::{Response, Status};
 
-use super::Admin;
+use super::{Admin, ClusterAlteration};
 use crate::AdminError;
 use crate::call::call_any_broker_with;
 use crate::connector::BrokerChannel;
@@ -73,6 +76,9 @@ impl Admin {
 
     /// Restores the topics, groups, users, quotas and ACLs of another cluster. Keeps whatever this cluster has, so the
     /// call can be repeated. A step that fails does not stop the others: see [`RestoredCluster::failures`].
+    ///
+    /// Pauses the cluster's retention until the groups are restored, so that it keeps the records that queues need.
+    /// That needs the permission `AlterConfigs` on the cluster. An interrupted restore leaves retention paused.
     pub async fn restore_cluster(&self, options: &RestoreOptions) -> Result<RestoredCluster, AdminError> {
         let backup = self.find_other_backup(&options.from, options.before).await?;
         // All steps use one catalog, also if the source writes a newer one meanwhile.
@@ -84,6 +90,10 @@ impl Admin {
             .filter(|topic| topic.deleted_at.is_none())
             .map(|topic| (topic.id.to_string(), topic.name.as_str()))
             .collect();
+        let may_expire_jobs = backup.groups > 0
+            && backup.topics.iter().any(|topic| topic.records != BackedUpRecords::None)
+            && options.configs.get("retention.ms").is_none_or(|retention| retention != "-1");
+        let owns_pause = may_expire_jobs && self.pause_retention().await?;
         let mut topics = Vec::new();
         let mut failures = Vec::new();
         loop {
@@ -106,8 +116,22 @@ impl Admin {
         let groups = self.call_backups("restore groups", |mut client| async move {
             client.restore_groups(v1::RestoreGroupsRequest { catalog: catalog.clone() }).await
         });
+        let groups = groups.await;
+        // A topic whose outcome is unknown may yet appear, without its queues.
+        let has_all_queues = groups.is_ok() && failures.iter().all(|failure| failure.outcome != Outcome::Unknown);
         let v1::RestoreGroupsResponse { groups, mut warnings } =
-            groups.await.map_err(|error| failures.push(error)).unwrap_or_default();
+            groups.map_err(|error| failures.push(error)).unwrap_or_default();
+        // This precedes the ACLs, which may take the permission away.
+        let resume = ClusterAlteration::default().unset(vec![DELETION_PAUSED_KEY.to_owned()]);
+        let is_resumed = owns_pause
+            && has_all_queues
+            && self.alter_cluster_configs(resume).await.map_err(|error| failures.push(error)).is_ok();
+        if may_expire_jobs && !is_resumed {
+            warnings.push(format!(
+                "retention and compaction stay paused; once the restore is complete, and nothing else needs the pause, \
+                 run `highwater cluster config unset {DELETION_PAUSED_KEY}`"
+            ));
+        }
         let access = self.call_backups("restore users, quotas and ACLs", |mut client| async move {
             client.restore_access(v1::RestoreAccessRequest { catalog: catalog.clone() }).await
         });
@@ -115,6 +139,17 @@ impl Admin {
             access.await.map_err(|error| failures.push(error)).unwrap_or_default();
         warnings.extend(more);
         Ok(RestoredCluster { backup, topics, groups, acls, users, quotas, warnings, failures })
+    }
+
+    /// Pauses retention and compaction. Returns false if they are paused already, perhaps for another reason.
+    async fn pause_retention(&self) -> Result<bool, AdminError> {
+        let configs = self.describe_cluster_configs().await?;
+        if configs.iter().any(|config| config.key == DELETION_PAUSED_KEY && config.value == "true") {
+            return Ok(false);
+        }
+        let pause = ClusterAlteration::default().set(vec![(DELETION_PAUSED_KEY.to_owned(), "true".to_owned())]);
+        self.alter_cluster_configs(pause).await?;
+        Ok(true)
     }
 
     /// Returns the backup of another cluster that `from` names, or the only one if `from` is empty. Fails if there is

@@ -24,7 +24,8 @@ pub(super) fn find_paused_deletion(report: &ClusterReport) -> Option<Finding> {
         subjects: vec![Subject::Cluster],
         what: "Retention and compaction are paused, so the disks fill up.".to_owned(),
         why: "The cluster has log.deletion.paused=true. The controllers set that after a restore or rollback of the \
-              metadata, because an older config could delete records."
+              metadata, because an older config could delete records. `restore cluster` sets it until it has \
+              restored the queues."
             .to_owned(),
         advice: DELETION_PAUSED.advice.to_owned(),
         commands: vec![commands::CONFIRM_CONFIGS.to_owned()],
