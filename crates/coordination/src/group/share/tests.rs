@@ -207,7 +207,7 @@ fn a_queue_that_begins_at_the_earliest_record_holds_the_partitions_that_it_has_n
         let mut world = World::new();
         let config = Box::new(ShareConfig { start: Some(start), ..ShareConfig::default() });
         world.share(ShareRequest::Heartbeat { heartbeat: Box::new(joining(0)), config }).unwrap();
-        assert_eq!(world.shard.queue_starts(&[TopicId::from_u128(1)].into()).len(), held, "{start:?}");
+        assert_eq!(world.shard.queue_starts(&[TopicId::from_u128(1)].into(), &[].into()).len(), held, "{start:?}");
     }
 }
 
