@@ -37,9 +37,9 @@ pub async fn dead_letters_to_redrive(
 
 /// The dead letters that no redrive has passed.
 pub(super) struct Remaining {
-    /// Those that the dead-letter topic has.
+    /// The dead letters that their topic still has.
     pub ranges: BTreeMap<PartitionId, OffsetRange>,
-    /// Those that it has deleted. No range is empty.
+    /// The dead letters that were deleted. No range is empty.
     pub gaps: BTreeMap<PartitionId, OffsetRange>,
 }
 

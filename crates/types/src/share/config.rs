@@ -27,7 +27,7 @@ pub struct ShareConfig {
     pub heartbeat_interval: Option<Duration>,
     /// `errors.deadletterqueue.topic.name`
     pub dead_letter_topic: Option<TopicName>,
-    /// That config is set to the empty value. Otherwise a group without a dead-letter topic keeps its dead records.
+    /// The dead-letter topic is set to the empty value. A group in which it is not set keeps its dead records.
     pub drops_dead_records: bool,
     /// `errors.deadletterqueue.copy.record.enable`
     pub copies_dead_letters: bool,

@@ -39,7 +39,7 @@ pub struct ConfigArgs {
     /// Maximum redelivery back-off (share.redelivery.backoff.max.ms; 1m by default).
     #[arg(long, value_parser = parse_backoff, value_name = "TIME")]
     backoff_max: Option<Duration>,
-    /// Maximum delivery attempts (share.delivery.count.limit; 5 by default). Lowering it dead-letters or skips waiting
+    /// Maximum delivery attempts (share.delivery.count.limit; 5 by default). Lowering it gives up the waiting
     /// records that have reached the new limit.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=32_767), value_name = "COUNT")]
     attempts: Option<u16>,
