@@ -10,7 +10,7 @@ simulator := target / "sim/highwater-sim"
 bug_description := "a batch that a producer sends again is appended again"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "99600"
+first_seed := "99700"
 
 # The property tests draw their cases from this seed, for the same reason. `cargo test` alone always uses the seed 1.
 export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", first_seed)
