@@ -35,6 +35,25 @@ impl GroupShard {
         record::changes(id, &before, &after)
     }
 
+    /// Returns the records for the topics in which a group commits for the first time. A coordinator that loads the
+    /// group can then tell which partitions were added, and which topics were created again, while nobody led it.
+    pub(super) fn note_committed_topics(&self, id: &GroupId, committed: &[TopicPartition]) -> Vec<CoordinatorRecord> {
+        let noted = self.groups.get(id).map(|entry| &entry.group.first_partitions);
+        if committed.iter().all(|tp| noted.is_some_and(|noted| noted.contains_key(&tp.topic)))
+            || self.topics.feature_level() < FeatureLevel::V0_8
+            || id.as_str().starts_with(PUBLISHER_PREFIX)
+        {
+            return Vec::new();
+        }
+        let before = self.group(id);
+        let mut after = before.clone();
+        for tp in committed {
+            after.first_partitions.entry(tp.topic).or_insert_with(|| partition_count(&self.topics, tp.topic));
+        }
+        after.remember_topic_names(&self.topics);
+        record::changes(id, &before, &after)
+    }
+
     /// Returns the record that follows from a change of topics, for a consumer group without KIP-848 members. `before`
     /// are the topics before the change, if this coordinator knows them.
     pub(super) fn note_topic_change(
@@ -59,7 +78,7 @@ impl GroupShard {
                 None => partition_count(&self.topics, topic),
             });
         }
-        // Consumers that assign their own partitions, and offsets that a tool has set, show no subscription.
+        // No commit has noted the topics of offsets from a transaction, a mirror or an earlier feature level.
         if let Some(before) = before {
             for TopicPartition { topic, .. } in entry.offsets.keys() {
                 let count = partition_count(before, *topic);

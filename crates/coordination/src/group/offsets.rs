@@ -58,7 +58,12 @@ impl GroupShard {
         }
         let results: Vec<_> = offsets.iter().map(|offset| (offset.partition, self.check_offset(offset))).collect();
         let taken = offsets.iter().zip(&results).filter(|(_, (_, result))| result.is_ok());
-        let marks = self.moved_marks(&id, taken.clone().map(|(taken, _)| taken.partition));
+        let partitions: Vec<_> = taken.clone().map(|(taken, _)| taken.partition).collect();
+        let mut marks = self.moved_marks(&id, partitions.iter().copied());
+        // These records take effect immediately, but compaction would remove those of an aborted transaction.
+        if transaction.is_none() {
+            marks.extend(self.note_committed_topics(&id, &partitions));
+        }
         let records =
             taken.map(|(taken, _)| record::offset(&id, &taken.partition, Some(&committed_offset(taken, now.wall))));
         let write = Write {

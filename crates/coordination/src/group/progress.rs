@@ -59,7 +59,12 @@ impl GroupShard {
             None => (!entry.group.members.is_empty()).then(|| read.clone()),
         };
         if classic.is_none() && entry.classic.is_none() && entry.group.members.is_empty() {
-            read.extend(entry.group.first_partitions.keys());
+            // A group that has never had members may read only some partitions of a topic.
+            let reads_all = |topic: TopicId, first: u32| {
+                entry.group.epoch > 0 || first < self.topics.get(topic).map_or(0, TopicInfo::partitions)
+            };
+            let noted = entry.group.first_partitions.iter();
+            read.extend(noted.filter(|&(topic, first)| reads_all(*topic, *first)).map(|(topic, _)| *topic));
         }
         for topic in read {
             for partition in 0..self.topics.get(topic).map_or(0, TopicInfo::partitions) {

@@ -155,7 +155,7 @@ fn an_empty_group_reads_a_topic_that_is_created_again_from_its_start() {
 
 #[test]
 fn an_empty_group_notices_a_topic_that_is_created_again_during_a_failover() {
-    for kind in ["classic", "KIP-848"] {
+    for kind in ["classic", "KIP-848", "only offsets"] {
         let mut world = with_stopped_consumer(kind, FeatureLevel::V0_8);
         world.topics = recreated().with_feature_level(FeatureLevel::V0_8);
         world.load();
@@ -172,4 +172,17 @@ fn topic_names_are_stored_once_the_upgrade_is_finalized_and_are_deleted_with_the
     world.ask(Request::DeleteOffsets { group: group(), partitions: vec![tp(0)] }).unwrap();
     world.load();
     assert_eq!(world.added_later(), []);
+}
+
+#[test]
+fn a_group_of_only_offsets_notices_a_partition_that_is_added_during_a_failover() {
+    let mut world = with_stopped_consumer("only offsets", FeatureLevel::V0_8);
+    let written = world.log.len();
+    world.commit(None, 8).unwrap();
+    assert_eq!(world.log.len(), written + 1, "only the first commit notes the topic");
+    world.topics = topic_of(5).with_feature_level(FeatureLevel::V0_8);
+    world.load();
+    assert_eq!(world.added_later(), [4]);
+    world.ask(Request::DeleteOffsets { group: group(), partitions: vec![tp(0)] }).unwrap();
+    assert_eq!(world.group_names(), [""; 0]);
 }
