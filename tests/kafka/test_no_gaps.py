@@ -207,6 +207,18 @@ def test_a_group_that_begins_at_the_end_reads_an_added_partition_from_its_start(
         assert take(100, lambda: [value for value in poll() if value != b"probe"]) == values(100)
 
 
+@pytest.mark.parametrize("kind", ["classic", "consumer"])
+def test_a_group_that_restarts_reads_a_partition_that_was_empty_from_its_start(cluster, kind):
+    topic = f"was-empty-{kind}"
+    cluster.command("topic", "create", topic, "-p", 2, "-r", 3)
+    Confluent(cluster.kafka).ends(topic, 1)
+    with default_member(cluster, topic, kind) as poll:
+        until("a record", lambda: write(cluster, topic, [b"probe"]) or poll())
+    Confluent(cluster.kafka).produce(topic, [Record(value, partition=1) for value in values(100)])
+    with default_member(cluster, topic, kind) as poll:
+        assert take(100, lambda: [value for value in poll() if value != b"probe"]) == values(100)
+
+
 def test_a_late_commit_for_a_deleted_topic_is_rejected(cluster, new_topic):
     topic = new_topic()
     write(cluster, topic, values(20))

@@ -120,7 +120,7 @@ impl Coordinators {
             Request::FetchOffsets { group: id.clone(), partitions: None, require_stable: false, member: None }
         };
         let offsets = match self.groups.call_for(id.as_str(), request).await.map_err(group_error) {
-            Ok(Response::Offsets { found, added_later }) => {
+            Ok(Response::Offsets { found, added_later, .. }) => {
                 let committed = found.into_iter().filter_map(|(tp, found)| Some((tp, found.ok()??)));
                 let mut offsets: Vec<_> =
                     committed.map(|(tp, committed)| (tp, committed.offset, committed.metadata)).collect();

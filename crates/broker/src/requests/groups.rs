@@ -2,6 +2,7 @@
 //! descriptions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use highwater_coordination::group::{
     CommittedOffset, DescribedGroup, Error, GroupKind, Heartbeat, HeartbeatReply, JoinReply, JoinRequest,
@@ -25,6 +26,8 @@ use crate::coordinator::{CallError, GroupLag};
 
 /// The action in the audit lines about removed members.
 const REMOVE_MEMBER: &str = "remove group member";
+/// The longest time by which noting empty partitions delays a fetch of offsets.
+const EMPTY_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The broker that coordinates a group or a transactional id.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +75,10 @@ pub struct FetchedOffsets {
     /// Partitions that were added after the group had begun to read their topic. If the request has named no
     /// partitions, `offsets` lacks those without a commit.
     pub added_later: BTreeSet<TopicPartition>,
+    /// Where earlier members have begun in those of the named partitions that were empty.
+    pub empty_starts: BTreeMap<TopicPartition, Offset>,
+    /// The partitions to pass to [`CoordinatorRequests::note_empty_starts`].
+    pub without_start: BTreeSet<TopicPartition>,
 }
 
 /// The result of a commit, partition by partition.
@@ -416,8 +423,10 @@ impl CoordinatorRequests {
         let FetchOffsets { group, partitions, require_stable, member } = fetch;
         let asks_for_all = partitions.is_none();
         let request = Request::FetchOffsets { group: group.clone(), partitions, require_stable, member };
-        let (found, mut added_later) = match self.ask_group(&group, request).await? {
-            Response::Offsets { found, added_later } => (found, added_later),
+        let (found, mut added_later, empty_starts, without_start) = match self.ask_group(&group, request).await? {
+            Response::Offsets { found, added_later, empty_starts, without_start } => {
+                (found, added_later, empty_starts, without_start)
+            }
             other => return Err(unexpected_response(&other)),
         };
         let mut permissions = self.access().topics(caller, Operation::Describe);
@@ -436,7 +445,24 @@ impl CoordinatorRequests {
         if let Some(error) = errors.find(|error| error.code == ErrorCode::UnstableOffsetCommit) {
             self.note_error(caller, ResourceKind::Group, group.as_str(), error);
         }
-        Ok(FetchedOffsets { offsets, added_later })
+        Ok(FetchedOffsets { offsets, added_later, empty_starts, without_start })
+    }
+
+    /// Makes the group remember where it begins in those of the partitions that are empty, without checking any
+    /// permission. Gives up if a leader or the coordinator is slow. The next fetch of offsets then tries again.
+    pub async fn note_empty_starts(&self, group: &GroupId, partitions: BTreeSet<TopicPartition>) {
+        if partitions.is_empty() {
+            return;
+        }
+        let note = async {
+            let logs = self.coordinators.readable_logs(partitions).await;
+            let empty = logs.into_iter().filter(|(_, log)| log.start == log.end);
+            let ends: BTreeMap<_, _> = empty.map(|(tp, log)| (tp, log.end)).collect();
+            ends.is_empty() || self.ask_group(group, Request::NoteEmptyStarts(group.clone(), ends)).await.is_ok()
+        };
+        if !matches!(tokio::time::timeout(EMPTY_START_TIMEOUT, note).await, Ok(true)) {
+            tracing::debug!(%group, "could not note the group's start in empty partitions");
+        }
     }
 
     /// Asks the leaders for the high watermarks of these partitions, without checking any permission. Leaves out those

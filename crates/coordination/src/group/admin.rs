@@ -89,7 +89,8 @@ impl GroupShard {
         }
         let there = partitions.iter().filter(|tp| entry.offsets.contains_key(*tp));
         let forgotten = record::changes(id, &entry.group, &entry.without_topics_of(partitions, &self.topics));
-        Ok(there.map(|tp| record::offset(id, tp, None)).chain(forgotten).collect())
+        let starts = entry.start_tombstones(id, partitions);
+        Ok(there.map(|tp| record::offset(id, tp, None)).chain(starts).chain(forgotten).collect())
     }
 
     /// Returns the tombstones of the group and its offsets. Fails if the group has members, or offsets in an open
@@ -124,10 +125,13 @@ impl ReplayedGroup {
 pub(super) fn tombstones(id: &GroupId, entry: &ReplayedGroup, offsets: Vec<TopicPartition>) -> Vec<CoordinatorRecord> {
     let mut records: Vec<_> = offsets.iter().map(|tp| record::offset(id, tp, None)).collect();
     if offsets.len() == entry.offsets.len() && !entry.has_members() && entry.pending.is_empty() {
+        records.extend(entry.start_tombstones(id, entry.empty_starts.keys()));
         records.extend(record::changes(id, &entry.group, &Group::default()));
         records.extend(entry.classic.iter().map(|_| record::classic(id, None)));
         records.extend(entry.share_tombstones(id, |_| true));
         records.extend(entry.mirror_tombstones(id, |_| true));
+    } else {
+        records.extend(entry.start_tombstones(id, &offsets));
     }
     records
 }

@@ -83,6 +83,7 @@ impl GroupShard {
         let entry = &self.groups[id];
         !self.expires_by_time(id)
             && (!entry.offsets.is_empty()
+                || !entry.empty_starts.is_empty()
                 || entry.has_added_partitions(&self.topics)
                 || entry.has_deleted_topics(&self.topics))
     }

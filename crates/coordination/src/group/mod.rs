@@ -35,6 +35,7 @@ mod added_partitions;
 mod admin;
 mod classic;
 mod consumer;
+mod empty_starts;
 mod error;
 mod expiry;
 mod history;

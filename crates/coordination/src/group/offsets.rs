@@ -63,6 +63,7 @@ impl GroupShard {
         // These records take effect immediately, but compaction would remove those of an aborted transaction.
         if transaction.is_none() {
             marks.extend(self.note_committed_topics(&id, &partitions));
+            marks.extend(entry.start_tombstones(&id, &partitions));
         }
         let records =
             taken.map(|(taken, _)| record::offset(&id, &taken.partition, Some(&committed_offset(taken, now.wall))));
@@ -123,9 +124,11 @@ impl GroupShard {
             Some(named) => named.iter().filter(|tp| entry.group.was_added_later(tp)).copied().collect(),
             None => entry.group.first_partitions.iter().flat_map(added_to).collect(),
         };
+        let named = partitions.as_deref().unwrap_or_default();
+        let (empty_starts, without_start) = (entry.earlier_starts(named), self.without_start(entry, named));
         let partitions = partitions.unwrap_or_else(|| entry.partitions());
         let found = partitions.into_iter().map(|tp| (tp, entry.fetch(&tp, require_stable))).collect();
-        Ok(Response::Offsets { found, added_later })
+        Ok(Response::Offsets { found, added_later, empty_starts, without_start })
     }
 }
 

@@ -14,6 +14,7 @@ use highwater_types::{
 use prost::Message;
 
 use super::classic;
+use super::empty_starts::EmptyStart;
 use super::share::ShareRecord;
 use super::state::{ClassicMemberSettings, Group, Member};
 use super::subscription::CompiledPatterns;
@@ -52,6 +53,7 @@ enum Kind {
     MirrorMark = 9,
     Barrier = 10,
     TopicNames = 11,
+    EmptyStart = 12,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -191,6 +193,16 @@ struct MirrorMarkValue {
     last_copy: Option<i64>,
 }
 
+#[derive(Clone, PartialEq, Message)]
+struct EmptyStartValue {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(int64, tag = "2")]
+    offset: i64,
+    #[prost(fixed64, tag = "3")]
+    membership: u64,
+}
+
 /// The change that one record makes to a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
@@ -209,6 +221,7 @@ pub(super) enum Change {
     /// A record of a share-partition, with its key number.
     ShareState(TopicPartition, u32, Option<ShareRecord>),
     MirrorMark(TopicPartition, Option<MirrorMark>),
+    EmptyStart(TopicPartition, Option<EmptyStart>),
 }
 
 fn encode_partition(tp: &TopicPartition, since: i32) -> Part {
@@ -281,6 +294,17 @@ pub(super) fn mirror_mark(id: &GroupId, tp: TopicPartition, mark: Option<MirrorM
     record(&Key { partition, ..key(Kind::MirrorMark, id) }, value.map(|value| value.encode_to_vec()))
 }
 
+/// Returns the record of a group's start in a partition that was empty. `None` is a tombstone.
+pub(super) fn empty_start(id: &GroupId, tp: TopicPartition, start: Option<EmptyStart>) -> CoordinatorRecord {
+    let partition = Some(encode_partition(&tp, 0));
+    let value = start.map(|start| EmptyStartValue {
+        version: VERSION,
+        offset: start.offset.get(),
+        membership: start.membership,
+    });
+    record(&Key { partition, ..key(Kind::EmptyStart, id) }, value.map(|value| value.encode_to_vec()))
+}
+
 fn member_value(member: &Member) -> Vec<u8> {
     let classic = |it: &Arc<ClassicMemberSettings>| ClassicValue {
         session_timeout_ms: u64::try_from(it.session_timeout.as_millis()).unwrap_or(u64::MAX),
@@ -327,11 +351,14 @@ fn first_partitions(id: &GroupId, counts: &BTreeMap<TopicId, u32>) -> Coordinato
 }
 
 /// Returns whether the state is consistent with only the first of two records: they are of different groups, or each
-/// deletes a committed offset. The next coordinator deletes the other offsets of a deleted topic.
+/// deletes a committed offset or is about an empty start. The next coordinator deletes the other offsets of a deleted
+/// topic.
 pub(super) fn are_independent(one: &CoordinatorRecord, other: &CoordinatorRecord) -> bool {
     let (Ok(one_key), Ok(other_key)) = (Key::decode(&*one.key), Key::decode(&*other.key)) else { return false };
-    let deletes_offset = |record: &CoordinatorRecord, key: &Key| record.value.is_none() && key.kind() == Kind::Offset;
-    one_key.group != other_key.group || (deletes_offset(one, &one_key) && deletes_offset(other, &other_key))
+    let stands_alone = |record: &CoordinatorRecord, key: &Key| {
+        key.kind() == Kind::EmptyStart || (record.value.is_none() && key.kind() == Kind::Offset)
+    };
+    one_key.group != other_key.group || (stands_alone(one, &one_key) && stands_alone(other, &other_key))
 }
 
 /// Returns the records that change the group from `old` to `new`.
@@ -450,12 +477,20 @@ pub(super) fn parse(
             });
             Change::MirrorMark(tp, mark)
         }
+        Kind::EmptyStart => parse_empty_start(key.partition.as_ref(), found.value.as_deref())?,
         Kind::ShareState => {
             let tp = parse_partition(&key.partition.ok_or("the key of a queue's state has no partition")?)?;
             Change::ShareState(tp, key.number, found.value.as_deref().map(ShareRecord::decode).transpose()?)
         }
     };
     Ok(Some((group, change)))
+}
+
+fn parse_empty_start(partition: Option<&Part>, value: Option<&[u8]>) -> Result<Change, String> {
+    let tp = parse_partition(partition.ok_or("the key of an empty start has no partition")?)?;
+    let value = value.map(EmptyStartValue::decode).transpose().map_err(|error| error.to_string())?;
+    let start = value.map(|value| EmptyStart { offset: Offset::new(value.offset), membership: value.membership });
+    Ok(Change::EmptyStart(tp, start))
 }
 
 fn parse_viewer(value: ViewerValue) -> Result<ClientIdentity, String> {

@@ -185,6 +185,8 @@ pub enum Request {
         /// The member that asks, fenced by its epoch as for a commit. `None`: the sender is not a member.
         member: Option<(MemberId, MemberEpoch)>,
     },
+    /// Reports that these partitions are empty, with their log ends. The group begins there if it has no other start.
+    NoteEmptyStarts(GroupId, BTreeMap<TopicPartition, Offset>),
     DeleteOffsets {
         group: GroupId,
         partitions: Vec<TopicPartition>,
@@ -227,7 +229,12 @@ pub enum Response {
         found: Vec<(TopicPartition, Result<Option<CommittedOffset>, Unstable>)>,
         /// Partitions that were added to their topics after the group had begun to read them.
         added_later: BTreeSet<TopicPartition>,
+        /// Where earlier members have begun in those of the named partitions that were empty.
+        empty_starts: BTreeMap<TopicPartition, Offset>,
+        /// The named partitions for which [`Request::NoteEmptyStarts`] would store a start.
+        without_start: BTreeSet<TopicPartition>,
     },
+    Noted,
     Deleted,
     Groups(Vec<ListedGroup>),
     Counted(GroupCounts),

@@ -137,6 +137,8 @@ impl GroupShard {
             }
             (Change::MirrorMark(tp, Some(mark)), _) => _ = entry.mirror_marks.insert(tp, mark),
             (Change::MirrorMark(tp, None), _) => _ = entry.mirror_marks.remove(&tp),
+            (Change::EmptyStart(tp, Some(start)), _) => _ = entry.empty_starts.insert(tp, start),
+            (Change::EmptyStart(tp, None), _) => _ = entry.empty_starts.remove(&tp),
             (Change::Member(member, Some(value)), _) => _ = entry.group.members.insert(member, Arc::new(*value)),
             (Change::Member(member, None), _) => _ = entry.group.members.remove(&member),
             (Change::Target(member, Some(value)), _) => _ = entry.group.target.insert(member, Arc::new(value)),
@@ -240,6 +242,7 @@ impl GroupShard {
                 let barrier = require_stable.then(record::barrier).into_iter().collect();
                 Ok((self.fetch(&group, partitions, require_stable, &member)?, non_empty_write(barrier)))
             }
+            Request::NoteEmptyStarts(group, ends) => written(Response::Noted, self.note_empty_starts(&group, &ends)),
             Request::DeleteOffsets { group, partitions } => {
                 let records = self.delete_offsets(&group, &partitions)?;
                 written(Response::Deleted, records)
@@ -329,6 +332,8 @@ impl GroupShard {
             }
             let gone = entry.offsets.keys().filter(|tp| self.topics.get(tp.topic).is_none());
             records.extend(gone.map(|tp| record::offset(id, tp, None)));
+            let gone = entry.empty_starts.keys().filter(|tp| self.topics.get(tp.topic).is_none());
+            records.extend(entry.start_tombstones(id, gone));
             records.extend(entry.share_tombstones(id, |topic| self.topics.get(topic).is_none()));
             records.extend(entry.mirror_tombstones(id, |topic| self.topics.get(topic).is_none()));
         }

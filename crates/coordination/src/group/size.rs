@@ -99,9 +99,11 @@ impl Part {
             Change::Member(member, _) => Self::Member(member.clone()),
             Change::Target(member, _) => Self::Target(member.clone()),
             Change::Offset(tp, _) => Self::Offset(*tp),
-            Change::Group(_) | Change::FirstPartitions(_) | Change::ShareState(..) | Change::MirrorMark(..) => {
-                Self::Counted
-            }
+            Change::Group(_)
+            | Change::FirstPartitions(_)
+            | Change::ShareState(..)
+            | Change::MirrorMark(..)
+            | Change::EmptyStart(..) => Self::Counted,
             Change::ShareGroup(_) | Change::TopicNames(_) => Self::TopicNames,
             Change::Classic(_) => Self::Classic,
         }
@@ -116,7 +118,7 @@ impl ReplayedGroup {
             Part::Target(id) => self.group.target.get(id).map_or(0, |target| target.len() * PARTITION),
             Part::Offset(tp) => self.offset_bytes(tp),
             Part::Counted => {
-                (self.group.first_partitions.len() + self.mirror_marks.len()) * ELEMENT
+                (self.group.first_partitions.len() + self.mirror_marks.len() + self.empty_starts.len()) * ELEMENT
                     + self.shares.len() * SHARE_PARTITION
             }
             Part::TopicNames => of_names(self.group.topic_names.iter().map(|name| name.as_str())),
@@ -191,6 +193,7 @@ impl GroupShard {
                 let shares = &entry(id).shares;
                 (id, offsets.iter().filter(|(tp, _)| !shares.contains_key(tp)).count() * SHARE_PARTITION)
             }
+            Request::NoteEmptyStarts(id, ends) => (id, ends.len() * ELEMENT),
             // Only mirrors copy offsets, and only leaders open and save share-partitions. Their state is charged, but
             // is rejected only for a new group.
             Request::CopyOffsets(id, _) | Request::Share(id, _) => (id, 0),

@@ -11,6 +11,7 @@ use highwater_types::{
 };
 
 use super::classic;
+use super::empty_starts::EmptyStart;
 use super::share::StoredSharePartition;
 use super::subscription::CompiledSubscription;
 use super::{CommittedOffset, Error, GroupConfig, MirrorMark, Protocol};
@@ -103,6 +104,8 @@ pub(super) struct ReplayedGroup {
     pub shares: BTreeMap<TopicPartition, StoredSharePartition>,
     /// The partitions in which a mirror has given the group its offsets.
     pub mirror_marks: BTreeMap<TopicPartition, MirrorMark>,
+    /// Where the group has begun in partitions that were empty. A committed offset takes precedence.
+    pub empty_starts: BTreeMap<TopicPartition, EmptyStart>,
 }
 
 /// An offset that takes effect when its transaction commits.

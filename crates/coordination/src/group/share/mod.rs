@@ -125,6 +125,7 @@ impl GroupShard {
             | Request::Leave { group, .. }
             | Request::CommitOffsets { group, .. }
             | Request::CopyOffsets(group, _)
+            | Request::NoteEmptyStarts(group, _)
             | Request::DeleteUnchangedOffsets(group, _)
             | Request::DeleteOffsets { group, .. } => group,
             Request::Join(_)

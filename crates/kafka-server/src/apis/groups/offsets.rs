@@ -357,15 +357,19 @@ async fn fetch(call: &Call, query: OffsetQuery) -> Result<ByTopic<PartitionOffse
     };
     let partitions = query.topics.as_ref().map(existing);
     let fetched = async {
+        let group = names::any_group_id(&query.group)?;
         let fetch = FetchOffsets {
-            group: names::any_group_id(&query.group)?,
+            group: group.clone(),
             partitions,
             require_stable: query.require_stable,
             member: names::reading_member(&query.member.0, query.member.1)?,
         };
-        call.listener.api.coordinator.fetch_offsets(&call.caller(), fetch).await
+        let coordinator = &call.listener.api.coordinator;
+        let mut fetched = coordinator.fetch_offsets(&call.caller(), fetch).await?;
+        coordinator.note_empty_starts(&group, std::mem::take(&mut fetched.without_start)).await;
+        Ok::<_, RequestError>(fetched)
     };
-    let FetchedOffsets { offsets, added_later } = match fetched.await {
+    let FetchedOffsets { offsets, added_later, empty_starts, .. } = match fetched.await {
         Ok(fetched) => fetched,
         Err(error) => {
             let error = match error::from_coordinator_error(&error) {
@@ -378,11 +382,11 @@ async fn fetch(call: &Call, query: OffsetQuery) -> Result<ByTopic<PartitionOffse
     };
     let mut found: BTreeMap<_, _> = offsets.into_iter().collect();
     // Without an offset, a consumer would begin at the end, and skip what was written before it noticed the partition.
-    // So would one in a cluster that mirrors the offsets.
-    for tp in added_later {
+    // So would one in a cluster that mirrors the offsets, and one that restarts after an empty partition got records.
+    for (tp, offset) in added_later.into_iter().map(|tp| (tp, Offset::ZERO)).chain(empty_starts) {
         if let Ok(committed) = found.entry(tp).or_insert(Ok(None)) {
             committed.get_or_insert_with(|| CommittedOffset {
-                offset: Offset::ZERO,
+                offset,
                 leader_epoch: LeaderEpoch::NONE,
                 metadata: String::new(),
                 at: TimestampMs::NONE,

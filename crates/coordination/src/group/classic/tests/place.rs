@@ -23,6 +23,19 @@ impl World {
         added_later.iter().map(|tp| tp.partition.get()).collect()
     }
 
+    /// Returns the starts that a fetch of partitions 0 and 1 gets, and the partitions that have none.
+    fn starts(&mut self) -> (Vec<(TopicPartition, i64)>, Vec<TopicPartition>) {
+        let partitions = Some(vec![tp(0), tp(1)]);
+        let request = Request::FetchOffsets { group: group(), partitions, require_stable: false, member: None };
+        let Ok(Response::Offsets { empty_starts, without_start, .. }) = self.ask(request) else { panic!() };
+        (empty_starts.into_iter().map(|(tp, offset)| (tp, offset.get())).collect(), Vec::from_iter(without_start))
+    }
+
+    /// Reports that partition 0 is empty at this offset.
+    fn note_empty(&mut self, end: i64) {
+        self.ask(Request::NoteEmptyStarts(group(), BTreeMap::from([(tp(0), Offset::new(end))]))).unwrap();
+    }
+
     fn commit_in_group(&mut self, name: &str) {
         let offset = Offset::new(7);
         let commit =
@@ -60,7 +73,7 @@ fn a_fetch_of_all_offsets_names_the_added_partitions_without_a_commit() {
     world.commit(None, 7).unwrap();
     world.change_topics(topic_of(5));
     let request = Request::FetchOffsets { group: group(), partitions: None, require_stable: false, member: None };
-    let Ok(Response::Offsets { found, added_later }) = world.ask(request) else { panic!() };
+    let Ok(Response::Offsets { found, added_later, .. }) = world.ask(request) else { panic!() };
     assert_eq!((found.len(), Vec::from_iter(added_later)), (1, vec![tp(4)]));
 }
 
@@ -185,4 +198,52 @@ fn a_group_of_only_offsets_notices_a_partition_that_is_added_during_a_failover()
     assert_eq!(world.added_later(), [4]);
     world.ask(Request::DeleteOffsets { group: group(), partitions: vec![tp(0)] }).unwrap();
     assert_eq!(world.group_names(), [""; 0]);
+}
+
+/// Returns a world in which the classic member `a` has begun at offset 5 of the empty partition 0.
+fn with_empty_start() -> World {
+    let mut world = World::new();
+    world.change_topics(topic_of(4).with_feature_level(FeatureLevel::V0_8));
+    world.consumers(&[("a", &[0, 1, 2, 3])]);
+    assert_eq!(world.starts(), (vec![], vec![tp(0), tp(1)]));
+    world.note_empty(5);
+    world
+}
+
+#[test]
+fn later_members_begin_where_a_partition_was_empty() {
+    let mut world = with_empty_start();
+    assert_eq!(world.starts(), (vec![], vec![tp(1)]), "the first member sees no offset");
+    world.leave(Some(&member("a")), None).unwrap();
+    assert_eq!(world.starts(), (vec![], vec![]));
+    world.pass(DAY * 30);
+    world.load();
+    world.ask(Request::Heartbeat(other_beat(0))).unwrap();
+    world.note_empty(9);
+    assert_eq!(world.starts(), (vec![(tp(0), 5)], vec![tp(1)]));
+}
+
+#[test]
+fn an_empty_start_ends_with_a_commit_or_a_deletion() {
+    for end in ["commit", "offsets", "topic", "group"] {
+        let mut world = with_empty_start();
+        world.leave(Some(&member("a")), None).unwrap();
+        assert_eq!(world.shard.groups()[&group()].empty_starts.len(), 1);
+        match end {
+            "commit" => world.commit(None, 7).unwrap(),
+            "offsets" => _ = world.ask(Request::DeleteOffsets { group: group(), partitions: vec![tp(0)] }).unwrap(),
+            "topic" => world.change_topics(recreated().with_feature_level(FeatureLevel::V0_8)),
+            _ => _ = world.ask(Request::DeleteGroup(group())).unwrap(),
+        }
+        assert!(world.shard.groups().values().all(|entry| entry.empty_starts.is_empty()), "{end}");
+    }
+}
+
+#[test]
+fn no_empty_start_is_stored_before_the_upgrade_is_finalized() {
+    let mut world = World::new();
+    world.consumers(&[("a", &[0, 1, 2, 3])]);
+    let written = world.log.len();
+    world.note_empty(5);
+    assert_eq!((world.starts(), world.log.len()), ((vec![], vec![]), written));
 }
