@@ -1,5 +1,6 @@
 """Situations in which a wrong response makes a stock client duplicate, skip or lose records without an error."""
 
+import asyncio
 import contextlib
 import json
 import logging.handlers
@@ -8,6 +9,7 @@ import socket
 import struct
 import threading
 
+import aiokafka
 import confluent_kafka
 import kafka
 import pytest
@@ -217,6 +219,33 @@ def test_a_group_that_restarts_reads_a_partition_that_was_empty_from_its_start(c
     Confluent(cluster.kafka).produce(topic, [Record(value, partition=1) for value in values(100)])
     with default_member(cluster, topic, kind) as poll:
         assert take(100, lambda: [value for value in poll() if value != b"probe"]) == values(100)
+
+
+@pytest.mark.parametrize("kind", ["classic", "kafka-python"])
+def test_a_running_member_reads_a_topic_that_is_created_again_from_its_start(cluster, new_topic, kind):
+    topic, read = new_topic(), set()
+    with default_member(cluster, topic, kind) as poll:
+        until("a record", lambda: write(cluster, topic, [b"probe"]) or poll())
+        create_again(cluster, topic)
+        write(cluster, topic, values(100))
+        until("all records of the new topic", lambda: read.update(poll()) or read >= set(values(100)))
+
+
+def test_a_running_aiokafka_member_reads_a_topic_that_is_created_again_from_its_start(cluster, new_topic):
+    topic, read = new_topic(), set()
+
+    async def consume():
+        consumer = aiokafka.AIOKafkaConsumer(topic, bootstrap_servers=cluster.kafka.split(","), group_id=topic)
+        async with asyncio.timeout(2 * SOON_S), consumer:
+            while not await consumer.getmany(timeout_ms=500):
+                write(cluster, topic, [b"probe"])
+            # These calls block the event loop, so the consumer never sees that the topic is missing.
+            create_again(cluster, topic)
+            write(cluster, topic, values(100))
+            while not read >= set(values(100)):
+                read.add((await consumer.getone()).value)
+
+    asyncio.run(consume())
 
 
 def test_a_late_commit_for_a_deleted_topic_is_rejected(cluster, new_topic):

@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 
 use highwater_types::{FeatureLevel, GroupId, PUBLISHER_PREFIX, TopicId, TopicPartition};
 
+use super::classic::{ClassicEffects, ClassicGroup};
 use super::record;
 use super::shard::GroupShard;
 use super::state::{Group, ReplayedGroup};
-use crate::{CoordinatorRecord, TopicInfo, Topics};
+use crate::{CoordinatorRecord, Now, TopicInfo, Topics};
 
 fn partition_count(topics: &Topics, id: TopicId) -> u32 {
     topics.get(id).map_or(0, TopicInfo::partitions)
@@ -52,6 +53,35 @@ impl GroupShard {
         }
         after.remember_topic_names(&self.topics);
         record::changes(id, &before, &after)
+    }
+
+    /// Fences the generation of each classic group whose members may have positions in a deleted topic, once another
+    /// topic has its name. They would use these positions there. Call it before the group notes the new topic.
+    ///
+    /// At the deletion it would be too early: OffsetFetch returns no offset for a topic that does not exist, so a
+    /// member would wait for the new topic, and begin at its end.
+    pub(super) fn fence_readers_of_replaced_topics(&mut self, now: Now) -> ClassicEffects {
+        let has_old_positions = |id: &GroupId, classic: &ClassicGroup| {
+            let Some(entry) = self.groups.get(id).filter(|entry| entry.has_members()) else { return false };
+            let known = entry.group.topic_names.iter().filter_map(|name| self.topics.id_of(name.as_str()));
+            let mut replaced = known.filter(|topic| !entry.group.first_partitions.contains_key(topic));
+            replaced.any(|topic| {
+                if classic.is_stable() {
+                    classic.assignments(&self.topics).any(|(_, owned)| owned.iter().any(|tp| tp.topic == topic))
+                } else {
+                    self.classic_topics(id).contains(&topic)
+                }
+            })
+        };
+        let readers = self.classic.iter().filter(|&(id, classic)| has_old_positions(id, classic));
+        let readers: Vec<GroupId> = readers.map(|(id, _)| id.clone()).collect();
+        let mut all = ClassicEffects::default();
+        for id in readers {
+            let ((), out) = self.with_classic_group(now, &id, |operation| operation.fence_generation());
+            all.records.extend(out.records);
+            all.replies.extend(out.replies);
+        }
+        all
     }
 
     /// Returns the record that follows from a change of topics, for a consumer group without KIP-848 members. `before`

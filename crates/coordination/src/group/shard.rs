@@ -65,10 +65,6 @@ fn non_empty_write(records: Vec<CoordinatorRecord>) -> Option<Write> {
     (!records.is_empty()).then_some(Write { transaction_of: None, records })
 }
 
-fn write_only(records: Vec<CoordinatorRecord>) -> GroupEffects {
-    Effects { write: non_empty_write(records), ..Effects::default() }
-}
-
 impl From<ClassicEffects> for GroupEffects {
     fn from(out: ClassicEffects) -> Self {
         Self { write: non_empty_write(out.records), replies: out.replies, actions: Vec::new() }
@@ -309,6 +305,13 @@ impl GroupShard {
         ClassicEffects { records, replies: out.replies }.into()
     }
 
+    /// Adapts all groups to the current topics. `before` are the earlier ones, if this coordinator knows them.
+    fn follow_topics(&mut self, now: Now, before: Option<&Topics>) -> GroupEffects {
+        let mut out = self.fence_readers_of_replaced_topics(now);
+        out.records.extend(self.topic_change_records(before));
+        out.into()
+    }
+
     /// Returns the records that follow from a change of topics: new target assignments, new topics of share groups, and
     /// tombstones for the offsets of deleted topics. `before` are the topics before the change, if this coordinator
     /// knows them.
@@ -413,7 +416,7 @@ impl Shard for GroupShard {
         for id in classic {
             self.with_classic_group(now, &id, |operation| operation.resume());
         }
-        write_only(self.topic_change_records(None))
+        self.follow_topics(now, None)
     }
 
     fn handle(&mut self, now: Now, request_id: RequestId, mut request: Request) -> GroupEffects {
@@ -538,9 +541,9 @@ impl Shard for GroupShard {
         Effects { actions, ..GroupEffects::from(all) }
     }
 
-    fn on_topics(&mut self, _: Now, topics: &Topics) -> GroupEffects {
+    fn on_topics(&mut self, now: Now, topics: &Topics) -> GroupEffects {
         let before = std::mem::replace(&mut self.topics, topics.clone());
-        write_only(self.topic_change_records(Some(&before)))
+        self.follow_topics(now, Some(&before))
     }
 
     /// Retention waits for this response, and has to be able to free a full disk.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{MemberChangeKind, MemberId};
 
-use super::super::Response;
+use super::super::{Response, record};
 use super::state::{InitialDelay, RebalancePhase, WaitingRequest};
 use super::{ClassicOperation, Timer};
 
@@ -16,6 +16,18 @@ impl ClassicOperation<'_> {
         match self.group.phase {
             RebalancePhase::Preparing { .. } => self.complete_if_all_joined(),
             _ => self.start_rebalance(),
+        }
+    }
+
+    /// Ends the generation immediately, so that its heartbeats and commits get ILLEGAL_GENERATION. Clients then drop
+    /// their positions, which some keep through a normal rebalance. The members stay, so the next generation waits
+    /// until they have given up their partitions.
+    pub(in super::super) fn fence_generation(&mut self) {
+        // A member that is joining may lack the protocol, which every member of a generation has to support.
+        if self.group.members.values().all(|member| member.supports(&self.group.protocol)) {
+            self.group.generation += 1;
+            self.out.records.push(record::group(self.id, self.group.generation, None));
+            self.rebalance();
         }
     }
 

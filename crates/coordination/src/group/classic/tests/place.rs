@@ -247,3 +247,27 @@ fn no_empty_start_is_stored_before_the_upgrade_is_finalized() {
     world.note_empty(5);
     assert_eq!((world.starts(), world.log.len()), ((vec![], vec![]), written));
 }
+
+#[test]
+fn a_classic_generation_is_fenced_once_when_its_topic_is_created_again() {
+    for fails_over in [false, true] {
+        let mut world = World::new();
+        world.change_topics(topic_of(4).with_feature_level(FeatureLevel::V0_8));
+        world.consumers(&[("a", &[0, 1, 2, 3])]);
+        world.change_topics(topic_of(5).with_feature_level(FeatureLevel::V0_8));
+        world.change_topics(Topics::default().with_feature_level(FeatureLevel::V0_8));
+        assert_eq!(world.beat(&member("a"), 1), Ok(()));
+        let topics = recreated().with_feature_level(FeatureLevel::V0_8);
+        if fails_over {
+            world.topics = topics;
+            world.load();
+        } else {
+            world.change_topics(topics);
+        }
+        assert_eq!(world.beat(&member("a"), 1), Err(ErrorCode::IllegalGeneration), "{fails_over}");
+        assert_eq!(world.commit(Some((&member("a"), 1)), 20), Err(ErrorCode::IllegalGeneration), "{fails_over}");
+        assert_eq!(world.state(), "PreparingRebalance");
+        world.load();
+        assert_eq!((world.shard.group(&group()).epoch, world.added_later()), (2, vec![0, 1]), "{fails_over}");
+    }
+}
