@@ -55,6 +55,13 @@ impl GroupShard {
         record::changes(id, &before, &after)
     }
 
+    /// Does the same for the offsets that no commit could note: those from a transaction or an earlier feature level.
+    pub(super) fn note_topics_of_offsets(&self, id: &GroupId, entry: &ReplayedGroup) -> Vec<CoordinatorRecord> {
+        let is_copy = |tp: &TopicPartition| entry.mirror_marks.get(tp).is_some_and(|mark| !mark.has_moved);
+        let is_unnoted = |tp: &&TopicPartition| !entry.group.first_partitions.contains_key(&tp.topic) && !is_copy(tp);
+        self.note_committed_topics(id, &entry.offsets.keys().filter(is_unnoted).copied().collect::<Vec<_>>())
+    }
+
     /// Fences the generation of each classic group whose members may have positions in a deleted topic, once another
     /// topic has its name. They would use these positions there. Call it before the group notes the new topic.
     ///
@@ -108,7 +115,7 @@ impl GroupShard {
                 None => partition_count(&self.topics, topic),
             });
         }
-        // No commit has noted the topics of offsets from a transaction, a mirror or an earlier feature level.
+        // The topics of offsets from a transaction, a mirror or an earlier feature level may not be noted yet.
         if let Some(before) = before {
             for TopicPartition { topic, .. } in entry.offsets.keys() {
                 let count = partition_count(before, *topic);

@@ -9,7 +9,7 @@
 //! **Invariant** (T39): nothing expires while its group has members, or while an open transaction may change it. Share
 //! groups never expire, because their unfinished records would be lost.
 
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::time::Duration;
 
 use highwater_security::ShareOwner;
@@ -49,7 +49,7 @@ impl GroupConfig {
 
 impl GroupShard {
     /// Returns the tombstones of all offsets and groups that have expired, or whose room is needed. Also returns
-    /// the ids of the latter.
+    /// the ids of the latter. The unused groups that stay have their topics noted.
     pub(super) fn expire_offsets(&self, now: Now) -> (Vec<CoordinatorRecord>, Vec<GroupId>) {
         let idle_ms = i64::try_from(self.config.idle_time().as_millis()).unwrap_or(i64::MAX);
         let cutoff = TimestampMs::new(now.earliest().get().saturating_sub(idle_ms));
@@ -65,6 +65,8 @@ impl GroupShard {
             } else if self.expires_by_time(id) {
                 let expired = entry.offsets_unused_since(cutoff);
                 records.extend((!expired.is_empty()).then(|| tombstones(id, entry, expired)).into_iter().flatten());
+            } else {
+                records.extend(self.note_topics_of_offsets(id, entry));
             }
         }
         idle.sort_by_cached_key(|(_, entry)| entry.last_use());
@@ -74,6 +76,10 @@ impl GroupShard {
         for id in expired.into_iter().chain(&evicted) {
             let entry = &self.groups[id];
             records.extend(tombstones(id, entry, entry.offsets.keys().copied().collect()));
+        }
+        let evicted_ids: BTreeSet<_> = evicted.iter().collect();
+        for id in kept.into_iter().filter(|id| !evicted_ids.contains(id)) {
+            records.extend(self.note_topics_of_offsets(id, &self.groups[id]));
         }
         (records, evicted)
     }

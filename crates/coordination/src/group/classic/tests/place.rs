@@ -200,6 +200,16 @@ fn a_group_of_only_offsets_notices_a_partition_that_is_added_during_a_failover()
     assert_eq!(world.group_names(), [""; 0]);
 }
 
+#[test]
+fn the_topics_of_offsets_from_before_an_upgrade_are_noted_afterwards() {
+    let mut world = with_stopped_consumer("only offsets", FeatureLevel::new(FeatureLevel::V0_8.get() - 1));
+    world.change_topics(topic_of(4).with_feature_level(FeatureLevel::V0_8));
+    world.pass(DAY);
+    world.topics = topic_of(5).with_feature_level(FeatureLevel::V0_8);
+    world.load();
+    assert_eq!(world.added_later(), [4]);
+}
+
 /// Returns a world in which the classic member `a` has begun at offset 5 of the empty partition 0.
 fn with_empty_start() -> World {
     let mut world = World::new();
