@@ -97,6 +97,11 @@ proto:
 workflows:
     if command -v actionlint >/dev/null; then actionlint; else echo "SKIPPED: actionlint is not installed"; fi
 
+# Test the scripts in .ci, with a stub in place of just
+[group("source")]
+ci-scripts:
+    tests/ci/run.sh
+
 # Run the Rust tests with nextest, each with a timeout; `just test truncat` runs those with that text in their names
 [group("debug build")]
 [positional-arguments]
@@ -195,6 +200,11 @@ grpc-client: release
 [positional-arguments]
 kafka *arguments: release
     timeout 2400 tests/kafka/run.sh "{{ binary }}" "$@"
+
+# Test the guide's configuration for Envoy, which you install yourself; not in CI or in the release check
+[group("release binary")]
+envoy: release
+    timeout 600 tests/python/run.sh tests/grpc-clients/proxies.py "{{ binary }}" envoy
 
 # Compare responses with those recorded from Apache Kafka
 [group("release binary")]
@@ -329,11 +339,11 @@ chaos minutes="10": release
 progress *faults: release
     timeout 3600 tests/progress/run.sh "{{ binary }}" {{ faults }}
 
-# Test the guide's configurations for nginx and Envoy; needs micromamba, and skips Envoy unless it is installed
+# Test the guide's configuration for nginx; needs micromamba
 [group("before a release")]
 proxies: release
     PATH="$(tests/install.sh nginx nginx=1.31.1)/bin:$PATH" \
-      timeout 600 tests/python/run.sh tests/grpc-clients/proxies.py "{{ binary }}"
+      timeout 600 tests/python/run.sh tests/grpc-clients/proxies.py "{{ binary }}" nginx
 
 # Check that nothing acknowledged is lost when all nodes lose power, on real file systems; skipped without root
 [group("before a release")]

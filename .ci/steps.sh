@@ -2,6 +2,7 @@
 # Runs recipes of the justfile as steps, for `run` and `release-check`. Installs what each step needs, and prints a
 # summary of its output. If `passed` names a file, a step that passes is recorded there, and does not run again until
 # its inputs change. Its output is then kept in the directory `outputs`.
+# A step that prints a line that begins with SKIPPED has not passed, even if it has run its other parts.
 export CARGO_TERM_COLOR=never
 tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
 export PATH="$PATH:$tools/bin"
@@ -14,14 +15,30 @@ clean_up() {
 }
 trap clean_up EXIT
 
+has_skipped() { grep -aq ^SKIPPED "$logs/$1"; } # name
+
+# Lists what was skipped. Fails unless that list is empty.
+check_no_skips() {
+  [ -s "$logs/skips" ] || return 0
+  echo "== these checks were skipped:"
+  cat "$logs/skips"
+  return 1
+}
+
 # Runs a command with its output in a file. Ends this script if the command fails.
 quietly() { # name, command...
   local name=$1 start=$SECONDS code=0
   shift
   "$@" </dev/null >"$logs/$name" 2>&1 || code=$?
   if [ $code -eq 0 ]; then
-    echo "== $name: passed in $((SECONDS - start)) s"
-    summary "$name" "$logs/$name" || true
+    if has_skipped "$name"; then
+      echo "== $name: SKIPPED in whole or in part, after $((SECONDS - start)) s"
+      # The list is a file, because lanes are subshells.
+      grep -a ^SKIPPED "$logs/$name" | sed "s/^/$name: /" | tee -a "$logs/skips"
+    else
+      echo "== $name: passed in $((SECONDS - start)) s"
+    fi
+    summary "$name" "$logs/$name" | grep -av ^SKIPPED || true
     return
   fi
   echo "== $name: FAILED (exit $code) after $((SECONDS - start)) s: $*"
@@ -41,12 +58,12 @@ summary() { # name, file with its output
         END { printf "%d passed, %d failed, %d skipped\n", p, f, i }' "$2"
       ;;
     quickstart) tail -n 25 "$2" ;;
-    containers) grep -aE 'SKIPPED|image:|acknowledged|blocks run' "$2" ;;
-    chart | kubernetes) grep -aE '^(Ran|SKIPPED)|writes|acknowledged' "$2" ;;
-    proto | workflows | proxies | dist | dist-test | from-source) grep -aE '^(Ran|SKIPPED)' "$2" ;;
-    progress) grep -aE '^(SKIPPED|Longest|FAULT)| ok$' "$2" ;;
+    containers) grep -aE 'image:|acknowledged|blocks run' "$2" ;;
+    chart | kubernetes) grep -aE '^Ran|writes|acknowledged' "$2" ;;
+    proxies | envoy | dist-test | from-source) grep -a ^Ran "$2" ;;
+    progress) grep -aE '^(Longest|FAULT)| ok$' "$2" ;;
     power-loss) tail -n 1 "$2" ;;
-    runbooks) grep -aE '^SKIPPED|^[0-9]+ passed' "$2" ;;
+    runbooks) grep -aE '^[0-9]+ passed' "$2" ;;
     fuzz) grep -a executions "$2" ;;
     model) grep -a 'have passed' "$2" ;;
     test | simulation | regressions | simulation-long | simulation-mirror) tail -n 1 "$2" ;;
@@ -91,7 +108,7 @@ install_for() { # step
     proto) has buf || ! has micromamba || quietly "install buf" conda_install buf 1.66.0 ;;
     dist | dist-test) python_with_venv; has objcopy || debian binutils ;;
     test) tool cargo-nextest 0.9.132 ;;
-    deploy | grpc-client | proxies | conformance) python_with_venv ;;
+    deploy | grpc-client | proxies | envoy | conformance) python_with_venv ;;
     s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
     code-blocks) python_with_venv; has kcat || debian kcat ;;
     runbooks) python_with_venv; has jq || debian jq ;;
@@ -156,7 +173,7 @@ step() { # name, command that runs `just`...
   quietly "$name" "$@" just "$name"
   [ -n "$record" ] || return 0
   cp "$logs/$name" "${outputs:?}/$name"
-  echo "$record" >>"$passed"
+  has_skipped "$name" || echo "$record" >>"$passed"
 }
 
 steps() { # step...
@@ -199,7 +216,7 @@ join_lane() { # name
 # Runs everything that a change must pass. The arguments are CPU-bound steps, which begin in the lane `extra` once the
 # release binary is built. The caller joins that lane.
 check_change() { # step...
-  steps fmt line-lengths python-lint shell-lint deny book proto workflows
+  steps fmt line-lengths python-lint shell-lint deny book proto workflows ci-scripts
   start_lane build 19 release
   steps cargo-test
   join_lane build

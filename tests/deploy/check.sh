@@ -24,7 +24,7 @@ for compose in "docker compose" docker-compose; do
   done
   found=1
 done
-[ $found = 1 ] || echo "Compose: not here; manifests.py has read docker-compose.yml"
+[ $found = 1 ] || echo "SKIPPED: Compose is not installed, so it has not checked its files"
 
 # promtool is taken out of its package. Installing the package would start a server.
 promtool=$(command -v promtool || true)

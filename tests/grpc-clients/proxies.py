@@ -2,10 +2,9 @@
 
 Skips a proxy that is not installed.
 
-Usage: proxies.py path/to/highwater
+Usage: proxies.py path/to/highwater nginx|envoy
 """
 
-import concurrent.futures
 import re
 import shutil
 import socket
@@ -75,7 +74,5 @@ def check_proxy(name, command_of, marker, cluster, port):
 
 
 with tempfile.TemporaryDirectory() as root, SupervisedCluster(sys.argv[1], Path(root, "data")) as running:
-    proxies = [("nginx", command_of_nginx, "grpc_pass"), ("envoy", command_of_envoy, "static_resources")]
-    with concurrent.futures.ThreadPoolExecutor() as threads:
-        for result in [threads.submit(check_proxy, *proxy, running, reserve_ports()) for proxy in proxies]:
-            result.result()
+    proxies = {"nginx": (command_of_nginx, "grpc_pass"), "envoy": (command_of_envoy, "static_resources")}
+    check_proxy(sys.argv[2], *proxies[sys.argv[2]], running, reserve_ports())

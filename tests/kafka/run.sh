@@ -12,6 +12,7 @@ if [ -z "${HIGHWATER_KAFKA_CLIENTS_JARS:-}" ] && command -v javac >/dev/null; th
   HIGHWATER_KAFKA_CLIENTS_JARS=$(printf '%s:' "$jars"/*.jar)
   export HIGHWATER_KAFKA_CLIENTS_JARS
 fi
+[ -n "${HIGHWATER_KAFKA_CLIENTS_JARS:-}" ] || echo "SKIPPED: the tests of the Java client need a JDK"
 # Most tests spend their time waiting. So two files run at a time, each with a cluster of its own.
 ../python/run.sh -m pytest -p no:cacheprovider --quiet --tb=short --durations=5 --numprocesses=2 --dist=loadfile \
   --rootdir . -c pytest.ini "--binary=$binary" "${@:-.}"

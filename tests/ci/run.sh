@@ -1,0 +1,58 @@
+#!/usr/bin/env bash
+# Tests the scripts in .ci, in a repository that has nothing else. A stub replaces `just`, and nothing is installed.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+mkdir -p "$work/bin" "$work/repository/.ci"
+cp .ci/{run,release-check,steps.sh} "$work/repository/.ci"
+cd "$work/repository"
+echo 'install_for() { :; }' >>.ci/steps.sh
+
+# The stub skips a part of each step in SKIP, and fails each step in FAIL.
+cat >"$work/bin/just" <<'STUB'
+#!/usr/bin/env bash
+echo "a part has run"
+[[ " ${SKIP:-} " != *" $1 "* ]] || echo "SKIPPED: no tool"
+[[ " ${FAIL:-} " != *" $1 "* ]]
+STUB
+chmod +x "$work/bin/just"
+# Without a C compiler, steps.sh would install one.
+ln -s just "$work/bin/cc"
+unset "${!GIT_@}" SKIP FAIL
+export PATH=$work/bin:$PATH CARGO_TARGET_DIR=$work/target GIT_CONFIG_GLOBAL=/dev/null
+git init --quiet
+git add .
+git -c user.name=test -c user.email=test@example.org commit --quiet --message test
+
+output=$work/output
+fail() { cat "$output"; echo "FAILED in line ${BASH_LINENO[1]}: $*"; exit 1; }
+exits_with() { # code, command...
+  local code=0
+  "${@:2}" >"$output" 2>&1 || code=$?
+  [ $code -eq "$1" ] || fail "the exit code is $code"
+}
+prints() { grep -qE "$1" "$output" || fail "no line matches $1"; }
+never_prints() { ! grep -qE "$1" "$output" || fail "a line matches $1"; }
+lists_skip() { grep -A 9 'were skipped:' "$output" | grep -qx "$1: SKIPPED: no tool" || fail "$1 is not listed"; }
+
+# A change may skip steps, also in a lane, but may not fail one.
+exits_with 0 .ci/run
+prints '^== all steps passed'
+SKIP='proto lint' exits_with 0 .ci/run
+lists_skip proto
+lists_skip lint
+never_prints '^== (proto: |lint: |all steps )passed'
+SKIP=chart exits_with 0 .ci/run doc chart
+lists_skip chart
+SKIP=proto FAIL=proto exits_with 1 .ci/run
+
+# The release check runs to its end and fails. The next attempt runs only what was skipped.
+SKIP='proto model' exits_with 1 .ci/release-check
+prints '^== from-source: passed in'
+lists_skip proto
+lists_skip model
+exits_with 0 .ci/release-check
+prints '^== proto: passed in'
+prints '^== model: passed in'
+prints '^== from-source: passed earlier'
