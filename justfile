@@ -10,7 +10,8 @@ simulator := target / "sim/highwater-sim"
 bug_description := "a batch that a producer sends again is appended again"
 
 # Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-first_seed := "99700"
+# `.ci/run nightly` sets FIRST_SEED instead. Recipes append up to six zeros, so the number has at most 12 digits.
+first_seed := env("FIRST_SEED", "99700")
 
 # The property tests draw their cases from this seed, for the same reason. `cargo test` alone always uses the seed 1.
 export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", first_seed)
@@ -25,6 +26,10 @@ help:
 # Everything that a change must pass
 ci:
     .ci/run
+
+# The slow checks, with new seeds; goes on after a failure
+nightly:
+    .ci/run nightly
 
 # Everything that a release must pass, in a clone of HEAD; resumes where it stopped
 release-check:
@@ -308,8 +313,8 @@ regressions: simulator
 scenarios seeds="2": simulator
     for faults in left-behind rejoin stale shrink stale-epoch-cache deposed controllers-restart double-vote \
       bit-rot returned wiped corrupt-returns-first; do \
-      "{{ simulator }}" --seeds {{ seeds }} --seed 1 --size large --minutes 0.1 --faults "$faults" \
-        --workloads table,acks,hasty,transactions; \
+      "{{ simulator }}" --seeds {{ seeds }} --seed {{ env("FIRST_SEED", "1") }} --size large --minutes 0.1 \
+        --faults "$faults" --workloads table,acks,hasty,transactions; \
     done
 
 # Simulate random seeds. They follow from `first_seed`, so a second attempt runs the one that has failed

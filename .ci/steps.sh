@@ -108,7 +108,7 @@ install_for() { # step
     proto) has buf || ! has micromamba || quietly "install buf" conda_install buf 1.66.0 ;;
     dist | dist-test) python_with_venv; has objcopy || debian binutils ;;
     test) tool cargo-nextest 0.9.132 ;;
-    deploy | grpc-client | proxies | envoy | conformance) python_with_venv ;;
+    deploy | grpc-client | proxies | envoy | conformance | scale | soak) python_with_venv ;;
     s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
     code-blocks) python_with_venv; has kcat || debian kcat ;;
     runbooks) python_with_venv; has jq || debian jq ;;
@@ -226,6 +226,39 @@ check_change() { # step...
   start_lane source 19 lint simulation
   steps kafka runbooks quickstart containers deploy console grpc-client conformance dist-test
   join_lane source
+}
+
+# The slow steps that search for unknown faults, and need only the CPU. The release check runs them in a lane.
+searches=(model regressions simulation-long simulation-mirror scenarios deliberate-bugs)
+
+# Runs the slow steps of a schedule, with new seeds unless FIRST_SEED is set. Goes on after a failure, and fails at the
+# end if a step has failed or was skipped. Keeps the output of the steps in target/nightly or target/weekly.
+check_scheduled() { # nightly or weekly
+  local names=(scale soak) failed=() name hash code=0 kept=${CARGO_TARGET_DIR:-target}/$1
+  [ "$1" = weekly ] || names=("${searches[@]}" fuzz progress power-loss upgrade)
+  hash=$({ date --utc +%FT%T && git rev-parse HEAD; } | sha256sum)
+  export FIRST_SEED=${FIRST_SEED:-$((16#${hash:0:12} % 900000000 + 100000000))}
+  # The justfile appends up to six zeros, and a seed must fit into the 63 bits of an integer in TOML.
+  if ! [[ $FIRST_SEED =~ ^[1-9][0-9]{0,11}$ ]]; then
+    echo "error: FIRST_SEED is '$FIRST_SEED', but must be a number from 1 to 999999999999" >&2
+    exit 2
+  fi
+  echo "== $1 check of commit $(git rev-parse HEAD), with FIRST_SEED=$FIRST_SEED"
+  rm -rf "$kept"
+  mkdir -p "$kept"
+  for name in "${names[@]}"; do
+    # A failure ends only the subshell.
+    (steps "$name") || failed+=("$name")
+    [ ! -f "$logs/$name" ] || cp "$logs/$name" "$kept"
+  done
+  check_no_skips || code=1
+  if [ ${#failed[@]} -gt 0 ]; then
+    echo "== these steps FAILED, and their output is in $kept: ${failed[*]}"
+    echo "To repeat them: FIRST_SEED=$FIRST_SEED .ci/run ${failed[*]}"
+    code=1
+  fi
+  [ $code -ne 0 ] || echo "== all steps passed in $((SECONDS / 60)) min"
+  return $code
 }
 
 has cc || debian gcc libc6-dev

@@ -12,18 +12,19 @@ echo 'install_for() { :; }' >>.ci/steps.sh
 # The stub skips a part of each step in SKIP, and fails each step in FAIL.
 cat >"$work/bin/just" <<'STUB'
 #!/usr/bin/env bash
-echo "a part has run"
+echo "$1 has run with the seed ${FIRST_SEED:-}"
 [[ " ${SKIP:-} " != *" $1 "* ]] || echo "SKIPPED: no tool"
 [[ " ${FAIL:-} " != *" $1 "* ]]
 STUB
 chmod +x "$work/bin/just"
 # Without a C compiler, steps.sh would install one.
 ln -s just "$work/bin/cc"
-unset "${!GIT_@}" SKIP FAIL
+unset "${!GIT_@}" SKIP FAIL FIRST_SEED
 export PATH=$work/bin:$PATH CARGO_TARGET_DIR=$work/target GIT_CONFIG_GLOBAL=/dev/null
 git init --quiet
 git add .
-git -c user.name=test -c user.email=test@example.org commit --quiet --message test
+commit() { git -c user.name=test -c user.email=test@example.org commit --quiet --allow-empty --message test; }
+commit
 
 output=$work/output
 fail() { cat "$output"; echo "FAILED in line ${BASH_LINENO[1]}: $*"; exit 1; }
@@ -56,3 +57,21 @@ exits_with 0 .ci/release-check
 prints '^== proto: passed in'
 prints '^== model: passed in'
 prints '^== from-source: passed earlier'
+
+# The nightly check goes on after a failure, and says how to repeat it with the seed that its steps got.
+FAIL='model fuzz' SKIP=progress exits_with 1 .ci/run nightly
+prints '^== upgrade: passed'
+lists_skip progress
+seed=$(sed -n 's/^fuzz has run with the seed //p' "$work/target/nightly/fuzz")
+prints "^To repeat them: FIRST_SEED=$seed .ci/run model fuzz$"
+prints 'with FIRST_SEED=[1-9][0-9]{8}$'
+SKIP=progress exits_with 1 .ci/run nightly
+FIRST_SEED=7 exits_with 0 .ci/run nightly
+prints '^simulation-long has run with the seed 7$'
+FIRST_SEED=1000000000000 exits_with 2 .ci/run nightly
+
+# Another commit gets other seeds.
+commit
+exits_with 0 .ci/run weekly
+prints '^== soak: passed'
+never_prints "FIRST_SEED=$seed"
