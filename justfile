@@ -61,6 +61,11 @@ line-lengths:
 python-lint:
     ruff=$(tests/install.sh ruff)/bin/ruff; "$ruff" check; "$ruff" format --check
 
+# Check the types of the Python client; installs the pinned version of mypy
+[group("source")]
+python-types:
+    tests/mypy/run.sh
+
 # Lint the shell scripts; needs ShellCheck
 [group("source")]
 shell-lint:

@@ -102,6 +102,7 @@ install_for() { # step
     book) python_with_venv; tool mdbook 0.5.2 ;;
     line-lengths) has python3 || debian python3 ;;
     python-lint) python_with_venv; quietly "install ruff" tests/install.sh ruff ;;
+    python-types) python_with_venv; quietly "install mypy" tests/install.sh mypy ;;
     shell-lint) has shellcheck || quietly "install shellcheck" shellcheck_install ;;
     deny | advisories) tool cargo-deny 0.19.0 ;;
     workflows) has actionlint || ! has micromamba || quietly "install actionlint" conda_install actionlint 1.7.12 ;;
@@ -216,7 +217,7 @@ join_lane() { # name
 # Runs everything that a change must pass. The arguments are CPU-bound steps, which begin in the lane `extra` once the
 # release binary is built. The caller joins that lane.
 check_change() { # step...
-  steps fmt line-lengths python-lint shell-lint deny book proto workflows ci-scripts
+  steps fmt line-lengths python-lint python-types shell-lint deny book proto workflows ci-scripts
   start_lane build 19 release
   steps cargo-test
   join_lane build

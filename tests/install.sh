@@ -3,6 +3,7 @@
 # or if the last installation was interrupted. Concurrent calls wait for each other.
 #   tests/install.sh python               the virtual environment of all Python tests; needs Python with venv
 #   tests/install.sh ruff                 the linter and formatter for Python; needs Python with venv
+#   tests/install.sh mypy                 the type checker for Python, with protoc; needs Python with venv
 #   tests/install.sh older-clients        older versions of Kafka's Python clients, for PYTHONPATH
 #   tests/install.sh jars                 Kafka's Java client
 #   tests/install.sh NAME PACKAGE...      packages of conda-forge; needs micromamba
@@ -23,10 +24,18 @@ case $name in
     }
     ;;
   ruff)
-    wanted=ruff==0.16.9
+    wanted=ruff==0.17.9
     install() {
       python3 -m venv "$directory"
       "$directory/bin/pip" install "$wanted"
+    }
+    ;;
+  mypy)
+    wanted=$(python3 -VV && cat tests/mypy/requirements.txt tests/python/requirements.txt)
+    install() {
+      python3 -m venv "$directory"
+      "$directory/bin/pip" install --no-compile --requirement tests/mypy/requirements.txt \
+        --constraint tests/python/requirements.txt
     }
     ;;
   older-clients)

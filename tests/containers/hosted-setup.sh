@@ -12,7 +12,7 @@ chown -R 1001 "$work"
 docker run --rm --init --network host --volume "$work:/checkout" --workdir /checkout \
   --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" "$base" bash -euo pipefail -c '
     .ci/prepare-container
-    .ci/run fmt line-lengths python-lint shell-lint book workflows
+    .ci/run fmt line-lengths python-lint python-types shell-lint book workflows
     tests/s3/install.sh minio
     tests/install.sh python
   '

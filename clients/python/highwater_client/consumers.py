@@ -211,6 +211,7 @@ class Job:
         return next((result for result in results if result.decision == decision), None)
 
     def _too_late(self, decision: pb.WorkDecision) -> HighwaterError:
+        assert self._decision is not None
         asked, found = (
             pb.WorkDecision.Name(it).removeprefix("WORK_DECISION_").lower() for it in (decision, self._decision)
         )
