@@ -200,10 +200,11 @@ chart: release
 console: release
     timeout 600 tests/console/run.sh "{{ binary }}"
 
-# Test gRPC with generated stubs, and the Python client, also under faults
+# Test gRPC with generated stubs, and the Python client, also under faults; takes pytest's arguments
 [group("release binary")]
-grpc-client: release
-    timeout 600 tests/grpc-clients/run.sh "{{ binary }}"
+[positional-arguments]
+grpc-client *arguments: release
+    timeout 600 tests/grpc-clients/run.sh "{{ binary }}" "$@"
 
 # Test with Kafka's own clients; takes pytest's arguments
 [group("release binary")]
@@ -214,7 +215,7 @@ kafka *arguments: release
 # Test the guide's configuration for Envoy, which you install yourself; not in CI or in the release check
 [group("release binary")]
 envoy: release
-    timeout 600 tests/python/run.sh tests/grpc-clients/proxies.py "{{ binary }}" envoy
+    timeout 600 tests/grpc-clients/run.sh "{{ binary }}" proxies.py -k envoy
 
 # Compare responses with those recorded from Apache Kafka
 [group("release binary")]
@@ -232,6 +233,12 @@ bench *arguments: release
 [positional-arguments]
 scale *arguments: release
     tests/python/run.sh tests/scale/run.py "Highwater={{ binary }}" "$@"
+
+# Measure what clients notice beside thousands of silent or slow connections
+[group("release binary")]
+[positional-arguments]
+connections *arguments: release
+    tests/python/run.sh tests/connections/measure.py "{{ binary }}" "$@"
 
 # Store the data, the names and the gRPC API of this version in tests/releases, for the checks of later builds
 [group("before a release")]
@@ -353,7 +360,7 @@ progress *faults: release
 [group("before a release")]
 proxies: release
     PATH="$(tests/install.sh nginx nginx=1.31.1)/bin:$PATH" \
-      timeout 600 tests/python/run.sh tests/grpc-clients/proxies.py "{{ binary }}" nginx
+      timeout 600 tests/grpc-clients/run.sh "{{ binary }}" proxies.py -k nginx
 
 # Check that nothing acknowledged is lost when all nodes lose power, on real file systems; skipped without root
 [group("before a release")]

@@ -59,15 +59,15 @@ summary() { # name, file with its output
       ;;
     quickstart) tail -n 25 "$2" ;;
     containers) grep -aE 'image:|acknowledged|blocks run' "$2" ;;
-    chart | kubernetes) grep -aE '^Ran|writes|acknowledged' "$2" ;;
-    proxies | envoy | dist-test | from-source) grep -a ^Ran "$2" ;;
+    chart | kubernetes) grep -aE '^[0-9]+ passed|^Ran|writes|acknowledged' "$2" ;;
+    dist-test | from-source) grep -a ^Ran "$2" ;;
     progress) grep -aE '^(Longest|FAULT)| ok$' "$2" ;;
     power-loss) tail -n 1 "$2" ;;
     runbooks) grep -aE '^[0-9]+ passed' "$2" ;;
     fuzz) grep -a executions "$2" ;;
     model) grep -a 'have passed' "$2" ;;
     test | simulation | regressions | simulation-long | simulation-mirror) tail -n 1 "$2" ;;
-    code-blocks | console | grpc-client | kafka | conformance) tail -n 1 "$2" ;;
+    code-blocks | console | grpc-client | proxies | envoy | kafka | conformance) tail -n 1 "$2" ;;
   esac
 }
 
@@ -109,7 +109,7 @@ install_for() { # step
     proto) has buf || ! has micromamba || quietly "install buf" conda_install buf 1.66.0 ;;
     dist | dist-test) python_with_venv; has objcopy || debian binutils ;;
     test) tool cargo-nextest 0.9.132 ;;
-    deploy | grpc-client | proxies | envoy | conformance | scale | soak) python_with_venv ;;
+    deploy | grpc-client | proxies | envoy | conformance | connections | scale | soak) python_with_venv ;;
     s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
     code-blocks) python_with_venv; has kcat || debian kcat ;;
     runbooks) python_with_venv; has jq || debian jq ;;

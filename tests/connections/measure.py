@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Measures what clients notice while one address holds many connections that are silent or slow.
 
-Usage: measure.py path/to/highwater [--count 10000] [--readers 150] [--patterns 1000] [--seconds 10]
+Usage: just connections [--count 10000] [--readers 150] [--patterns 1000] [--seconds 10]
 
 Starts three brokers with a consumer group. Then it compares the latency of producers without such connections and with
 each kind of them. One kind asks for all records and hardly reads them, and the last one subscribes to large regular
@@ -26,9 +25,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).parent.parent / "python"))
-from cluster import Cluster, until  # noqa: E402
-from patterns import PatternMembers  # noqa: E402
+import wire
+from cluster import Cluster, until
+from patterns import PatternMembers
 
 # Each broker also has a port with TLS.
 TLS_OFFSET = 3
@@ -105,10 +104,9 @@ class SlowReaders(Unidentified):
     """Asks for all records of the topic on each connection, and reads 256 KiB of them every 4 seconds."""
 
     def __init__(self, ports, count):
-        # Fetch in version 4, without a client id.
-        request = struct.pack(">hhihiiiibih7si", 1, 4, 1, -1, -1, 0, 1, 50 << 20, 0, 1, 7, b"watched", PARTITIONS)
-        request += b"".join(struct.pack(">iqi", partition, 0, 25 << 20) for partition in range(PARTITIONS))
-        super().__init__(ports, count, struct.pack(">i", len(request)) + request, False)
+        partitions = [{"Partition": partition, "PartitionMaxBytes": 25 << 20} for partition in range(PARTITIONS)]
+        body = {"MinBytes": 1, "MaxBytes": 50 << 20, "Topics": [{"Topic": "watched", "Partitions": partitions}]}
+        super().__init__(ports, count, wire.request("Fetch", 4, body, client_id=None), False)
 
     def run(self):
         while self.missing:

@@ -1,9 +1,10 @@
-"""Members of consumer groups that subscribe to large regular expressions, by hand-made requests of Kafka's protocol."""
+"""Members of consumer groups that subscribe to large regular expressions, by raw requests of Kafka's protocol."""
 
 import socket
-import struct
 import threading
 import time
+
+import wire
 
 # The members are spread over so many groups that each coordinator has some, also that of the watched group.
 GROUPS = 100
@@ -24,13 +25,6 @@ def pattern(number):
     return f"matched-.*|other-{number}-" + ("[a-z0-9]{1,1000}-" * 3 if number // GROUPS % 2 else "[a-z0-9]{1,230}")
 
 
-def compact(text):
-    """Encodes a string of up to 16,382 bytes for a flexible version of the protocol."""
-    data = text.encode()
-    length = len(data) + 1
-    return bytes([length] if length < 128 else [length & 127 | 128, length >> 7]) + data
-
-
 class Member:
     def __init__(self, number):
         self.number, self.epoch, self.was_rejected = number, 0, False
@@ -38,28 +32,25 @@ class Member:
         self.broker = 0
 
     def heartbeat(self):
-        """Returns ConsumerGroupHeartbeat in version 1, without a client id."""
-        request = struct.pack(">hhihb", 68, 1, 0, -1, 0) + compact(f"patterns-{self.number % GROUPS}")
-        request += compact(f"member-{self.number}") + struct.pack(">ibb", self.epoch, 0, 0)
+        body = {"GroupId": f"patterns-{self.number % GROUPS}", "MemberId": f"member-{self.number}"}
+        body |= {"MemberEpoch": self.epoch, "RebalanceTimeoutMs": -1}
         if self.epoch == 0:
-            # The rebalance timeout, no names of topics, the pattern, no assignor, no partitions, and no tags.
-            request += struct.pack(">ib", 300_000, 1) + compact(pattern(self.number)) + b"\0\1\0"
-        else:
-            request += struct.pack(">i", -1) + bytes(5)
-        return struct.pack(">i", len(request)) + request
+            body |= {"RebalanceTimeoutMs": 300_000, "SubscribedTopicRegex": pattern(self.number)}
+            body |= {"SubscribedTopicNames": [], "TopicPartitions": []}
+        return wire.request("ConsumerGroupHeartbeat", 1, body, client_id=None)
 
-    def take_response(self, response):
+    def take_response(self, data):
         """Returns whether the member has to ask another broker."""
-        (error,) = struct.unpack_from(">h", response, 9)
+        response = wire.response("ConsumerGroupHeartbeat", 1, data)
+        error = response["ErrorCode"]
         if error == 0:
-            # The member id follows a message that is null.
-            (self.epoch,) = struct.unpack_from(">i", response, 12 + max(response[12], 1))
+            self.epoch = response["MemberEpoch"]
         elif error in REMOVED:
             self.epoch = 0
         elif error == INVALID_REGULAR_EXPRESSION:
             self.was_rejected = True
         else:
-            assert error in NOT_HERE, f"member {self.number}: error {error}, {response[12:]}"
+            assert error in NOT_HERE, f"member {self.number}: error {error}, {response['ErrorMessage']}"
         return error in NOT_HERE
 
 

@@ -4,10 +4,10 @@
 # Needs Chromium with its driver (Debian: chromium, chromium-driver), and Python with venv.
 set -euo pipefail
 binary=$(realpath "$1")
-screenshots=${2:+$(mkdir -p "$2" && realpath "$2")}
+SCREENSHOTS=${2:+$(mkdir -p "$2" && realpath "$2")}
+export SCREENSHOTS
 cd "$(dirname "$0")"
 for program in chromium chromedriver; do
   command -v "$program" >/dev/null || { echo "$program is not installed"; exit 1; }
 done
-../python/run.sh test_permissions.py "$binary"
-../python/run.sh test_console.py "$binary" ${screenshots:+"$screenshots"}
+../python/pytest.sh "$binary"

@@ -1,19 +1,20 @@
 """Opens each page of the console of a real cluster in a browser, and checks what it shows.
 
-Usage: tests/python/run.sh tests/console/test_console.py path/to/highwater [directory for screenshots]
+The tests share one cluster and one browser, and later ones rely on the changes of earlier ones.
 """
 
+import contextlib
 import json
+import os
 import shlex
 import subprocess
-import sys
-import tempfile
 import urllib.error
 import urllib.parse
 import urllib.request
 from pathlib import Path
 
 import confluent_kafka
+import pytest
 
 from browser import Browser
 from cluster import SOON_S, SupervisedCluster
@@ -122,15 +123,34 @@ def fill_queue(cluster):
     cluster.command("queue", "work", "mail", "--max", "1", "--", "sh", "-c", "exit 65")
 
 
-def check_queue(browser, cluster):
-    """The pages of groups and topics lead to a queue, and its page leads to its unfinished records."""
-    for path in ["/groups", "/topics/letters"]:
-        browser.open(cluster.url + path)
-        assert browser.find("#queue-mail a").get_attribute("href") == cluster.url + "/queue?id=mail", path
-    browser.open(cluster.url + "/group?id=mail")
-    browser.wait_for("the delayed record", lambda text: "due in 5" in text)
-    browser.find("a[href='/topics/letters/records/0/0']").click()
-    browser.wait_for("its value", lambda text: "remind" in text)
+@pytest.fixture(scope="module")
+def registry():
+    return start_registry()
+
+
+@pytest.fixture(scope="module")
+def empty_cluster(binary, registry, tmp_path_factory):
+    settings = [f"console.cluster_name={CLUSTER_NAME}", f"console.schema_registry={registry}"]
+    with SupervisedCluster(binary, tmp_path_factory.mktemp("cluster"), settings=settings) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def cluster(empty_cluster, registry):
+    fill(empty_cluster, registry)
+    return empty_cluster
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with contextlib.closing(Browser()) as opened:
+        yield opened
+
+
+@pytest.fixture
+def screenshots():
+    """The directory for screenshots, or None."""
+    return Path(os.environ["SCREENSHOTS"]) if os.environ.get("SCREENSHOTS") else None
 
 
 def check_page(browser, url, expected):
@@ -154,18 +174,35 @@ def check_all(browser, cluster, pages, state, screenshots):
                 browser.save_screenshot(screenshots / f"{state}-{name}-{width}-{scheme}.png")
 
 
-def check_without_scripts(browser, cluster):
+def confirm(browser, state, notice):
+    """Sends the form of the preview that is being opened. The cluster's `state` must change then, and not before."""
+    browser.wait_for("the preview", lambda text: "Preview: no changes applied yet." in text)
+    before = state()
+    browser.find("form[method=post] button").click()
+    browser.wait_for(f"the notice {notice!r}", lambda text: notice in text)
+    assert state() != before, before
+
+
+def test_pages_of_an_empty_cluster(browser, empty_cluster, screenshots):
+    check_all(browser, empty_cluster, EMPTY_PAGES, "empty", screenshots)
+
+
+def test_pages(browser, cluster, screenshots):
+    check_all(browser, cluster, PAGES, "full", screenshots)
+
+
+def test_without_scripts(browser, cluster, request):
     browser.set_look("light", 1400)
     browser.allow_scripts(False)
+    request.addfinalizer(lambda: browser.allow_scripts(True))
     for _, path, expected in PAGES:
         check_page(browser, cluster.url + path, expected)
     browser.open(cluster.url + "/topics")
     browser.find("input[name=filter]").send_keys("pay\n")
     browser.wait_for("the filter without a script", lambda text: "payments" in text and "orders" not in text)
-    browser.allow_scripts(True)
 
 
-def check_updates(browser, cluster):
+def test_updates(browser, cluster):
     """Open pages change by themselves."""
     browser.open(cluster.url + "/topics/payments/records?follow=1")
     browser.wait_for("the page with the newest records", lambda text: "Stop live tail" in text)
@@ -179,7 +216,137 @@ def check_updates(browser, cluster):
     assert not browser.take_errors()
 
 
-def check_reset(browser, cluster):
+def test_queue(browser, cluster):
+    """The pages of groups and topics lead to a queue, and its page leads to its unfinished records."""
+    for path in ["/groups", "/topics/letters"]:
+        browser.open(cluster.url + path)
+        assert browser.find("#queue-mail a").get_attribute("href") == cluster.url + "/queue?id=mail", path
+    browser.open(cluster.url + "/group?id=mail")
+    browser.wait_for("the delayed record", lambda text: "due in 5" in text)
+    browser.find("a[href='/topics/letters/records/0/0']").click()
+    browser.wait_for("its value", lambda text: "remind" in text)
+
+
+def test_queue_changes(browser, cluster):
+    """A worker gets a dead letter after a redrive, and a delayed record after a release."""
+
+    def ready():
+        return [
+            row["ready"]
+            for row in json.loads(cluster.command("queue", "describe", "mail", "--output", "json"))["partitions"]
+        ]
+
+    for control, notice, value in [
+        ("#redrive button", "Dead letters redriven.", "poison"),
+        ("td.links a", "Record released.", "remind"),
+    ]:
+        browser.open(cluster.url + "/queue?id=mail")
+        browser.find(control).click()
+        confirm(browser, ready, notice)
+        assert value in cluster.command("queue", "work", "mail", "--max", "1", "--", "cat")
+    for path, reason in [
+        ("redrive?id=mail", "has no dead letters"),
+        ("release?id=mail&record=letters/0@0", "it is finished"),
+    ]:
+        browser.open(f"{cluster.url}/queue/{path}")
+        assert reason in browser.text(), browser.text()
+    assert all("409" in error for error in browser.take_errors())
+
+
+def test_members(browser, cluster):
+    """The page of a group shows how it is assigned."""
+    command = [cluster.binary, "consume", "payments", "--group", "ledger", "--bootstrap", cluster.bootstrap]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as consumer:
+        try:
+            browser.open(cluster.url + "/groups")
+            browser.wait_for("the group", lambda text: "ledger\tStable\t1\t" in text)
+            browser.open(cluster.url + "/group?id=ledger")
+            facts = "State\nStable\nProtocol\nconsumer\nAssignor\nuniform\nMembers\n1\n"
+            browser.wait_for("its member", lambda text: facts in text and "payments 0, 1, 2" in text)
+        finally:
+            consumer.terminate()
+
+
+def test_columns(browser, cluster):
+    """The chosen columns outlast a search, and a row expands to the whole record."""
+    browser.open(cluster.url + "/topics/orders/records")
+    browser.find("#column-headers").click()
+    browser.wait_for("the headers", lambda text: "source=web" in text)
+    browser.find("#column-value").click()
+    browser.wait_for("rows without values", lambda text: "source=web" in text and "article" not in text)
+    browser.find("input[name=search]").send_keys("order=7\n")
+    browser.wait_for("the search", lambda text: "order: 7" in text and "source=web" in text and "article" not in text)
+    browser.find(".record .key").click()
+    browser.wait_for("the expanded row", lambda text: "article" in text)
+
+
+def test_settings(browser, cluster):
+    """The console of broker 1 shows the settings of broker 2."""
+    browser.open(cluster.url + "/brokers/2")
+    browser.wait_for(
+        "the settings of another broker",
+        lambda text: "broker.data_dirs" in text and "broker-2" in text.split("broker.data_dirs")[1],
+    )
+
+
+def test_search_command(browser, cluster):
+    """The command below a search prints the records of the page."""
+    browser.open(cluster.url + "/topics/orders/records?search=order%3D7+customer-7")
+    command = next(line for line in browser.text().splitlines() if line.startswith("highwater consume"))
+    printed = cluster.command(*shlex.split(command.removesuffix("Copy"))[1:]).splitlines()
+    assert [json.loads(json.loads(line)["value"])["order"] for line in printed] == [7], printed
+
+
+def test_download(cluster):
+    """The downloaded file is one that `highwater produce` takes."""
+    with urllib.request.urlopen(cluster.url + "/topics/orders/records.jsonl") as response:
+        lines = response.read().decode()
+    assert lines.count("\n") == RECORDS + 3, lines.count("\n")
+    cluster.command("topic", "create", "copy", "--partitions", "6")
+    cluster.command("produce", "copy", "--format", "json", stdin=lines)
+    copied = cluster.command("consume", "copy", "--until-end", "--format", "json").splitlines()
+    contents = [
+        sorted((record["key"], str(record["value"])) for record in map(json.loads, text))
+        for text in (copied, lines.splitlines())
+    ]
+    assert contents[0] == contents[1]
+
+
+def test_long_download(cluster):
+    """A download has all records, and those of a partition in their order."""
+    values = [str(number) for number in range(10_500)]
+    cluster.command("topic", "create", "long", "--partitions", "2")
+    cluster.command("produce", "long", "--partition", "1", stdin="\n".join(values))
+    with urllib.request.urlopen(cluster.url + "/topics/long/records.jsonl") as response:
+        downloaded = [json.loads(line)["value"] for line in response]
+    assert downloaded == values, len(downloaded)
+    cluster.command("topic", "delete", "long", "--yes")
+
+
+def test_transactions(cluster):
+    """A page has neither aborted records nor those of an open transaction, and says that records are held back."""
+    cluster.command("topic", "create", "ledger", "--partitions", "1")
+    cluster.command("produce", "ledger", "--value", "plain-value")
+    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.kafka, "transactional.id": "ledger"})
+    producer.init_transactions(SOON_S)
+
+    def begin(value):
+        producer.begin_transaction()
+        producer.produce("ledger", value)
+        assert producer.flush(SOON_S) == 0
+
+    begin("aborted-value")
+    producer.abort_transaction(SOON_S)
+    begin("open-value")
+    with urllib.request.urlopen(cluster.url + "/topics/ledger/records") as response:
+        page = response.read().decode()
+    assert "plain-value" in page and "Its records from offset 3 on appear" in page, page
+    assert "aborted-value" not in page and "open-value" not in page, page
+    producer.abort_transaction(SOON_S)
+    cluster.command("topic", "delete", "ledger", "--yes")
+
+
+def test_reset(browser, cluster):
     """The offsets of a group change after a preview, and not before."""
 
     def committed():
@@ -199,7 +366,32 @@ def check_reset(browser, cluster):
     assert set(committed().values()) == {0}, committed()
 
 
-def check_schemas(browser, cluster):
+def test_rejections(cluster):
+    """Other sites can't use the console through a browser."""
+
+    def status(path, headers, data=None):
+        try:
+            return urllib.request.urlopen(urllib.request.Request(cluster.url + path, data, headers)).status
+        except urllib.error.HTTPError as error:
+            return error.code
+
+    own = {"Origin": cluster.url}
+    topic_id = json.loads(cluster.command("topic", "describe", "orders", "--output", "json"))["topic_id"]
+    form = urllib.parse.urlencode({"id": "billing", "topic": "orders", "topic_id": topic_id, "offsets": "0:1"}).encode()
+    assert status("/", {}) == 200
+    assert status("/", {"Host": "evil.example"}) == 403
+    assert status("/group/reset", {}, form) == 403
+    assert status("/group/reset", {"Origin": "http://evil.example"}, form) == 403
+    assert status("/group/reset", own | {"Sec-Fetch-Site": "cross-site"}, form) == 403
+    deletion = urllib.parse.urlencode({"id": "billing", "confirmed": "1"})
+    assert status("/group/delete", {"Origin": "http://evil.example"}, deletion.encode()) == 403
+    assert status("/group/delete?" + deletion, {}) == 200 and "billing" in cluster.command("group", "list"), (
+        "a link shows only the preview"
+    )
+    assert status("/group/reset", own, form) == 200, "this is the same request from a page of the console"
+
+
+def test_schemas(browser, cluster):
     """A search finds decoded fields, and says what it could not read or understand."""
     browser.open(cluster.url + "/topics/invoices/records?search=parcels%3E2")
     browser.wait_for(
@@ -211,16 +403,7 @@ def check_schemas(browser, cluster):
     browser.wait_for("the note", lambda text: "as plain text" in text and "No records found" not in text)
 
 
-def confirm(browser, state, notice):
-    """Sends the form of the preview that is being opened. The cluster's `state` must change then, and not before."""
-    browser.wait_for("the preview", lambda text: "Preview: no changes applied yet." in text)
-    before = state()
-    browser.find("form[method=post] button").click()
-    browser.wait_for(f"the notice {notice!r}", lambda text: notice in text)
-    assert state() != before, before
-
-
-def check_changes(browser, cluster):
+def test_changes(browser, cluster):
     """Each change is made by its form, and the page after it shows the result."""
 
     def output_of(*arguments):
@@ -276,151 +459,7 @@ def check_changes(browser, cluster):
     assert not browser.take_errors()
 
 
-def check_queue_changes(browser, cluster):
-    """A worker gets a dead letter after a redrive, and a delayed record after a release."""
-
-    def ready():
-        return [
-            row["ready"]
-            for row in json.loads(cluster.command("queue", "describe", "mail", "--output", "json"))["partitions"]
-        ]
-
-    for control, notice, value in [
-        ("#redrive button", "Dead letters redriven.", "poison"),
-        ("td.links a", "Record released.", "remind"),
-    ]:
-        browser.open(cluster.url + "/queue?id=mail")
-        browser.find(control).click()
-        confirm(browser, ready, notice)
-        assert value in cluster.command("queue", "work", "mail", "--max", "1", "--", "cat")
-    for path, reason in [
-        ("redrive?id=mail", "has no dead letters"),
-        ("release?id=mail&record=letters/0@0", "it is finished"),
-    ]:
-        browser.open(f"{cluster.url}/queue/{path}")
-        assert reason in browser.text(), browser.text()
-    assert all("409" in error for error in browser.take_errors())
-
-
-def check_members(browser, cluster):
-    """The page of a group shows how it is assigned."""
-    command = [cluster.binary, "consume", "payments", "--group", "ledger", "--bootstrap", cluster.bootstrap]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as consumer:
-        try:
-            browser.open(cluster.url + "/groups")
-            browser.wait_for("the group", lambda text: "ledger\tStable\t1\t" in text)
-            browser.open(cluster.url + "/group?id=ledger")
-            facts = "State\nStable\nProtocol\nconsumer\nAssignor\nuniform\nMembers\n1\n"
-            browser.wait_for("its member", lambda text: facts in text and "payments 0, 1, 2" in text)
-        finally:
-            consumer.terminate()
-
-
-def check_columns(browser, cluster):
-    """The chosen columns outlast a search, and a row expands to the whole record."""
-    browser.open(cluster.url + "/topics/orders/records")
-    browser.find("#column-headers").click()
-    browser.wait_for("the headers", lambda text: "source=web" in text)
-    browser.find("#column-value").click()
-    browser.wait_for("rows without values", lambda text: "source=web" in text and "article" not in text)
-    browser.find("input[name=search]").send_keys("order=7\n")
-    browser.wait_for("the search", lambda text: "order: 7" in text and "source=web" in text and "article" not in text)
-    browser.find(".record .key").click()
-    browser.wait_for("the expanded row", lambda text: "article" in text)
-
-
-def check_settings(browser, cluster):
-    """The console of broker 1 shows the settings of broker 2."""
-    browser.open(cluster.url + "/brokers/2")
-    browser.wait_for(
-        "the settings of another broker",
-        lambda text: "broker.data_dirs" in text and "broker-2" in text.split("broker.data_dirs")[1],
-    )
-
-
-def check_search_command(browser, cluster):
-    """The command below a search prints the records of the page."""
-    browser.open(cluster.url + "/topics/orders/records?search=order%3D7+customer-7")
-    command = next(line for line in browser.text().splitlines() if line.startswith("highwater consume"))
-    printed = cluster.command(*shlex.split(command.removesuffix("Copy"))[1:]).splitlines()
-    assert [json.loads(json.loads(line)["value"])["order"] for line in printed] == [7], printed
-
-
-def check_transactions(cluster):
-    """A page has neither aborted records nor those of an open transaction, and says that records are held back."""
-    cluster.command("topic", "create", "ledger", "--partitions", "1")
-    cluster.command("produce", "ledger", "--value", "plain-value")
-    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.kafka, "transactional.id": "ledger"})
-    producer.init_transactions(SOON_S)
-
-    def begin(value):
-        producer.begin_transaction()
-        producer.produce("ledger", value)
-        assert producer.flush(SOON_S) == 0
-
-    begin("aborted-value")
-    producer.abort_transaction(SOON_S)
-    begin("open-value")
-    with urllib.request.urlopen(cluster.url + "/topics/ledger/records") as response:
-        page = response.read().decode()
-    assert "plain-value" in page and "Its records from offset 3 on appear" in page, page
-    assert "aborted-value" not in page and "open-value" not in page, page
-    producer.abort_transaction(SOON_S)
-    cluster.command("topic", "delete", "ledger", "--yes")
-
-
-def check_download(cluster):
-    """The downloaded file is one that `highwater produce` takes."""
-    with urllib.request.urlopen(cluster.url + "/topics/orders/records.jsonl") as response:
-        lines = response.read().decode()
-    assert lines.count("\n") == RECORDS + 3, lines.count("\n")
-    cluster.command("topic", "create", "copy", "--partitions", "6")
-    cluster.command("produce", "copy", "--format", "json", stdin=lines)
-    copied = cluster.command("consume", "copy", "--until-end", "--format", "json").splitlines()
-    contents = [
-        sorted((record["key"], str(record["value"])) for record in map(json.loads, text))
-        for text in (copied, lines.splitlines())
-    ]
-    assert contents[0] == contents[1]
-
-
-def check_long_download(cluster):
-    """A download has all records, and those of a partition in their order."""
-    values = [str(number) for number in range(10_500)]
-    cluster.command("topic", "create", "long", "--partitions", "2")
-    cluster.command("produce", "long", "--partition", "1", stdin="\n".join(values))
-    with urllib.request.urlopen(cluster.url + "/topics/long/records.jsonl") as response:
-        downloaded = [json.loads(line)["value"] for line in response]
-    assert downloaded == values, len(downloaded)
-    cluster.command("topic", "delete", "long", "--yes")
-
-
-def check_rejections(cluster):
-    """Other sites can't use the console through a browser."""
-
-    def status(path, headers, data=None):
-        try:
-            return urllib.request.urlopen(urllib.request.Request(cluster.url + path, data, headers)).status
-        except urllib.error.HTTPError as error:
-            return error.code
-
-    own = {"Origin": cluster.url}
-    topic_id = json.loads(cluster.command("topic", "describe", "orders", "--output", "json"))["topic_id"]
-    form = urllib.parse.urlencode({"id": "billing", "topic": "orders", "topic_id": topic_id, "offsets": "0:1"}).encode()
-    assert status("/", {}) == 200
-    assert status("/", {"Host": "evil.example"}) == 403
-    assert status("/group/reset", {}, form) == 403
-    assert status("/group/reset", {"Origin": "http://evil.example"}, form) == 403
-    assert status("/group/reset", own | {"Sec-Fetch-Site": "cross-site"}, form) == 403
-    deletion = urllib.parse.urlencode({"id": "billing", "confirmed": "1"})
-    assert status("/group/delete", {"Origin": "http://evil.example"}, deletion.encode()) == 403
-    assert status("/group/delete?" + deletion, {}) == 200 and "billing" in cluster.command("group", "list"), (
-        "a link shows only the preview"
-    )
-    assert status("/group/reset", own, form) == 200, "this is the same request from a page of the console"
-
-
-def check_trouble(browser, cluster, screenshots):
+def test_trouble(browser, cluster, screenshots):
     """The first page says by itself that a broker is gone, and that all is well again."""
     # Users without access control are a finding.
     for user in ["alice", "bob"]:
@@ -441,41 +480,3 @@ def check_trouble(browser, cluster, screenshots):
         browser.save_screenshot(screenshots / f"trouble-overview-{width}-{scheme}.png")
     cluster.command("cluster", "start", "broker-3", "--data-dir", cluster.directory)
     browser.wait_for("the broker's return", lambda text: "unreachable" not in text)
-
-
-def main():
-    binary = str(Path(sys.argv[1]).resolve())
-    screenshots = Path(sys.argv[2]) if len(sys.argv) > 2 else None
-    if screenshots:
-        screenshots.mkdir(parents=True, exist_ok=True)
-    registry = start_registry()
-    settings = [f"console.cluster_name={CLUSTER_NAME}", f"console.schema_registry={registry}"]
-    with tempfile.TemporaryDirectory() as directory, SupervisedCluster(binary, directory, settings=settings) as cluster:
-        browser = Browser()
-        try:
-            check_all(browser, cluster, EMPTY_PAGES, "empty", screenshots)
-            fill(cluster, registry)
-            check_all(browser, cluster, PAGES, "full", screenshots)
-            check_without_scripts(browser, cluster)
-            check_updates(browser, cluster)
-            check_queue(browser, cluster)
-            check_queue_changes(browser, cluster)
-            check_members(browser, cluster)
-            check_columns(browser, cluster)
-            check_settings(browser, cluster)
-            check_search_command(browser, cluster)
-            check_download(cluster)
-            check_long_download(cluster)
-            check_transactions(cluster)
-            check_reset(browser, cluster)
-            check_rejections(cluster)
-            check_schemas(browser, cluster)
-            check_changes(browser, cluster)
-            check_trouble(browser, cluster, screenshots)
-        finally:
-            browser.close()
-    print(f"{len(EMPTY_PAGES) + len(PAGES)} pages in {len(LOOKS)} looks, with and without scripts: all is well")
-
-
-if __name__ == "__main__":
-    main()

@@ -2,7 +2,7 @@
 
 The console reads records as a node, which may do everything. So its own checks are the only ones.
 
-Usage: tests/python/run.sh tests/console/test_permissions.py path/to/highwater
+The tests share one server, and later ones rely on the changes of earlier ones.
 """
 
 import base64
@@ -11,13 +11,12 @@ import html
 import json
 import re
 import ssl
-import sys
-import tempfile
 import time
 import urllib.error
 import urllib.parse
 import urllib.request
-from pathlib import Path
+
+import pytest
 
 from cluster import Node, reserve_ports, run_command
 
@@ -181,14 +180,21 @@ def fill(server):
         server.run(f"acl create --allow User:{user} {permissions}")
 
 
-def check_unauthenticated(server):
+@pytest.fixture(scope="module")
+def server(binary, tmp_path_factory):
+    with contextlib.closing(Server(binary, tmp_path_factory.mktemp("secured"))) as running:
+        fill(running)
+        yield running
+
+
+def test_unauthenticated(server):
     server.expect(401, None, ["/", "/topics", GROUP_PAGE, QUEUE_PAGE, *RECORD_PAGES, *CLUSTER_PAGES])
     server.expect(401, None, ["/group/reset"], RESET_FORM)
     assert server.request("reader", "/topics", password="wrong")[0] == 401
     assert server.request("nobody", "/topics")[0] == 401
 
 
-def check_viewer(server):
+def test_viewer(server):
     """The permission to describe a topic shows neither its records nor other topics."""
     server.wait_for_text("viewer", "/groups", GROUP_PAGE)
     assert "salaries" not in server.wait_for_text("viewer", "/topics", "orders")
@@ -211,7 +217,7 @@ def check_viewer(server):
     server.expect(403, "viewer", ["/group/reset"], RESET_FORM)
 
 
-def check_operator(server):
+def test_operator(server):
     """The permission to describe the cluster shows neither records, nor the members of groups, nor settings."""
     server.expect(200, "operator", CLUSTER_PAGES)
     server.expect(403, "operator", [*RECORD_PAGES, GROUP_PAGE])
@@ -220,7 +226,7 @@ def check_operator(server):
     server.wait_for_text("operator", "/brokers/1", "security.super_users")
 
 
-def check_queue(server):
+def test_queue(server):
     """Each part of a queue's page needs a permission of its own."""
     server.run("topic create letters --partitions 1")
     server.run("queue create mail --topic letters --dead-letters dlq.mail")
@@ -243,7 +249,7 @@ def check_queue(server):
         assert not any(hidden in page for _, hidden in steps[number + 1 :]), f"after {permission}: {page}"
 
 
-def check_reader(server):
+def test_reader(server):
     for path in RECORD_PAGES:
         assert RECORD in server.request("reader", path)[1], path
     server.expect(200, "reader", [RESET_PREVIEW])
@@ -257,7 +263,7 @@ def check_reader(server):
     server.expect(403, "reader", [*RECORD_PAGES, RESET_PREVIEW])
 
 
-def check_changes(server):
+def test_changes(server):
     """Each change and its preview need all permissions of a client. Only the confirmed form makes the change."""
     for number, (path, form, permissions, action) in enumerate(CHANGES):
         user = f"user-{number}"
@@ -286,7 +292,7 @@ def check_changes(server):
     assert PASSWORD not in log and "private" not in log.replace("private key", "")
 
 
-def check_transactions(server):
+def test_transactions(server):
     server.run("bench transaction --topic salaries --duration 1")
     transactional_id = server.run("transaction list").splitlines()[1].split()[0]
     assert transactional_id not in server.request("operator", "/transactions")[1]
@@ -294,7 +300,7 @@ def check_transactions(server):
     server.wait_for_text("operator", "/transactions", transactional_id)
 
 
-def check_read_only(server):
+def test_read_only(server):
     """A read-only console offers and makes no change, not even for a super user."""
     server.run("user create admin --new-password-file password")
     pages = ["/topics", "/topics/orders", "/topics/orders/records/0/0", QUEUE_PAGE, "/users", "/acls", "/quotas"]
@@ -314,25 +320,3 @@ def check_read_only(server):
     server.expect(403, "admin", [RESET_PREVIEW, "/topic/new", "/topics/orders/produce"])
     for path, form, *_ in [*CHANGES, ("/group/reset", RESET_FORM)]:
         server.expect(403, "admin", [path], form | {"confirmed": "1"})
-
-
-def main():
-    with tempfile.TemporaryDirectory(prefix="highwater-console-") as directory:
-        with contextlib.closing(Server(str(Path(sys.argv[1]).resolve()), Path(directory))) as server:
-            fill(server)
-            for check in (
-                check_unauthenticated,
-                check_viewer,
-                check_operator,
-                check_queue,
-                check_reader,
-                check_changes,
-                check_transactions,
-                check_read_only,
-            ):
-                check(server)
-    print("each user sees and changes what the ACLs allow")
-
-
-if __name__ == "__main__":
-    main()

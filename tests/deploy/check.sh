@@ -11,7 +11,7 @@ fail() { echo "WRONG: $*"; exit 1; }
 # Runs apt-get, and again with new package lists if they are old or missing.
 from_apt() { apt-get -qq "$@" || { apt-get -qq update && apt-get -qq "$@"; }; }
 
-HIGHWATER="$binary" tests/python/run.sh tests/deploy/manifests.py
+HIGHWATER="$binary" tests/python/pytest.sh "$binary" tests/deploy/manifests.py
 
 found=0
 for compose in "docker compose" docker-compose; do

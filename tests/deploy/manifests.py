@@ -11,7 +11,6 @@ import os
 import re
 import subprocess
 import tempfile
-import unittest
 from pathlib import Path
 
 import yaml
@@ -66,38 +65,38 @@ def merge(base, override, key=None):
     return base + override if base and key in ("volumes", "ports") else override
 
 
-class Case(unittest.TestCase):
-    def assert_server_takes(self, env, what):
-        """Checks that the binary supports each variable, and accepts them together."""
-        ours = {name for name in env if name.startswith("HIGHWATER_")} - COMMAND_VARIABLES
-        self.assertLessEqual(ours, SETTINGS, f"{what} has settings that there are not")
-        with tempfile.NamedTemporaryFile(suffix=".toml") as empty:
-            checked = highwater("config", "check", "--config", empty.name, env={**image_settings(), **env})
-        self.assertEqual(checked.returncode, 0, f"{what}: {checked.stderr}")
+def assert_server_takes(env, what):
+    """Checks that the binary supports each variable, and accepts them together."""
+    ours = {name for name in env if name.startswith("HIGHWATER_")} - COMMAND_VARIABLES
+    assert ours <= SETTINGS, f"{what} has settings that there are not"
+    with tempfile.NamedTemporaryFile(suffix=".toml") as empty:
+        checked = highwater("config", "check", "--config", empty.name, env={**image_settings(), **env})
+    assert checked.returncode == 0, f"{what}: {checked.stderr}"
 
 
-class Image(Case):
+class TestImage:
     def test_both_ways_to_build_the_image_run_as_nobody(self):
         text = (ROOT / "deploy/Dockerfile").read_text()
         stages = [stage for stage in re.split(r"^FROM ", text, flags=re.M)[1:] if stage.startswith("scratch")]
         # That stage only exports a file.
         stages = [stage for stage in stages if not stage.startswith("scratch AS symbols")]
-        self.assertEqual(len(stages), 2)
+        assert len(stages) == 2
         for stage in stages:
-            self.assertIn(f"USER {NOBODY}:{NOBODY}\n", stage)
-            self.assertIn('ENTRYPOINT ["/highwater"]\n', stage)
-            self.assertIn("VOLUME /data\n", stage)
+            assert f"USER {NOBODY}:{NOBODY}\n" in stage
+            assert 'ENTRYPOINT ["/highwater"]\n' in stage
+            assert "VOLUME /data\n" in stage
         # The tests of containers build only the first stage.
-        self.assertEqual(*(stage[stage.index("USER") :].strip() for stage in stages))
+        first, second = (stage[stage.index("USER") :].strip() for stage in stages)
+        assert first == second
 
     def test_keeps_its_data_in_the_volume(self):
         for name, value in image_settings().items():
             if name.startswith("HIGHWATER_") and name != "HIGHWATER_CONTAINER":
-                self.assertIn(name, SETTINGS)
-                self.assertTrue(value.startswith("/data/"), f"{name}={value}")
+                assert name in SETTINGS
+                assert value.startswith("/data/"), f"{name}={value}"
 
 
-class Compose(Case):
+class TestCompose:
     file = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
     services = file["services"]
     has_tls = False
@@ -110,43 +109,43 @@ class Compose(Case):
         }
 
     def test_there_are_three_nodes_of_each_kind_and_monitoring(self):
-        self.assertEqual((len(self.nodes("controller")), len(self.nodes("broker"))), (3, 3))
-        self.assertLessEqual({"cli", "prometheus", "grafana"}, set(self.services))
-        self.assertEqual(self.services["cli"]["profiles"], ["cli"])
+        assert (len(self.nodes("controller")), len(self.nodes("broker"))) == (3, 3)
+        assert {"cli", "prometheus", "grafana"} <= set(self.services)
+        assert self.services["cli"]["profiles"] == ["cli"]
         for name in ("prometheus", "grafana"):
-            self.assertEqual(self.services[name]["profiles"], ["observability"])
+            assert self.services[name]["profiles"] == ["observability"]
 
     def test_one_service_builds_the_image_at_each_start_and_none_pulls_it(self):
-        self.assertEqual([name for name, it in self.services.items() if "build" in it], ["controller-1"])
+        assert [name for name, it in self.services.items() if "build" in it] == ["controller-1"]
         for name, service in self.services.items():
             if "HIGHWATER_IMAGE" in service["image"]:
                 policy = "build" if "build" in service else "never"
-                self.assertEqual(service["pull_policy"], "${HIGHWATER_PULL_POLICY:-" + policy + "}", name)
+                assert service["pull_policy"] == "${HIGHWATER_PULL_POLICY:-" + policy + "}", name
 
-    def test_every_container_is_isolated_and_has_limits(self):
+    def test_every_container_is_isolated_and_has_limits(self, subtests):
         for name, it in self.services.items():
-            with self.subTest(name):
-                self.assertIs(it["read_only"], True)
-                self.assertEqual(it["cap_drop"], ["ALL"])
-                self.assertEqual(it["security_opt"], ["no-new-privileges:true"])
-                self.assertNotIn("privileged", it)
-                self.assertNotIn(it["user"].split(":")[0], ("", "0", "root"))
-                self.assertTrue(it["mem_limit"] and it["cpus"] and it["pids_limit"])
-                self.assertTrue(it["logging"]["options"]["max-size"] and it["logging"]["options"]["max-file"])
+            with subtests.test(name):
+                assert it["read_only"] is True
+                assert it["cap_drop"] == ["ALL"]
+                assert it["security_opt"] == ["no-new-privileges:true"]
+                assert "privileged" not in it
+                assert it["user"].split(":")[0] not in ("", "0", "root")
+                assert it["mem_limit"] and it["cpus"] and it["pids_limit"]
+                assert it["logging"]["options"]["max-size"] and it["logging"]["options"]["max-file"]
                 for port in it.get("ports", []):
-                    self.assertTrue(port.startswith("127.0.0.1:"), f"{port} is open to other machines")
+                    assert port.startswith("127.0.0.1:"), f"{port} is open to other machines"
 
-    def test_services_have_a_health_check_and_enough_time_to_stop(self):
+    def test_services_have_a_health_check_and_enough_time_to_stop(self, subtests):
         for name, it in self.services.items():
             if name in ("cli", "certificates"):
                 continue  # These are commands, which end by themselves.
-            with self.subTest(name):
-                self.assertTrue(it["healthcheck"]["test"])
-                self.assertEqual(it["restart"], "unless-stopped")
-                self.assertIn("stop_grace_period", it)
+            with subtests.test(name):
+                assert it["healthcheck"]["test"]
+                assert it["restart"] == "unless-stopped"
+                assert "stop_grace_period" in it
         for name, it in {**self.nodes("controller"), **self.nodes("broker")}.items():
-            self.assertGreater(seconds(it["stop_grace_period"]), shutdown_seconds(), name)
-            self.assertEqual(it["user"], f"{NOBODY}:{NOBODY}")
+            assert seconds(it["stop_grace_period"]) > shutdown_seconds(), name
+            assert it["user"] == f"{NOBODY}:{NOBODY}"
 
     def test_the_server_takes_each_nodes_settings(self):
         for name, it in {**self.nodes("controller"), **self.nodes("broker")}.items():
@@ -154,41 +153,39 @@ class Compose(Case):
             def default(value):
                 return re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", str(value))
 
-            self.assert_server_takes({key: default(value) for key, value in it["environment"].items()}, name)
+            assert_server_takes({key: default(value) for key, value in it["environment"].items()}, name)
 
-    def test_each_node_has_its_own_id_address_and_volume(self):
+    def test_each_node_has_its_own_id_address_and_volume(self, subtests):
         for role in ("controller", "broker"):
             for name, it in self.nodes(role).items():
-                with self.subTest(name):
+                with subtests.test(name):
                     env, upper = it["environment"], role.upper()
                     port = port_of(env[f"HIGHWATER_{upper}_LISTEN"])
-                    self.assertEqual(name, f"{role}-{env[f'HIGHWATER_{upper}_ID']}")
-                    self.assertEqual(env[f"HIGHWATER_{upper}_ADVERTISED"], f"{name}:{port}")
-                    self.assertEqual(it["healthcheck"]["test"], ["CMD", "/highwater", "health", f"127.0.0.1:{port}"])
+                    assert name == f"{role}-{env[f'HIGHWATER_{upper}_ID']}"
+                    assert env[f"HIGHWATER_{upper}_ADVERTISED"] == f"{name}:{port}"
+                    assert it["healthcheck"]["test"] == ["CMD", "/highwater", "health", f"127.0.0.1:{port}"]
                     certificates = [f"{name}-certificates:/certificates:ro"] * self.has_tls
-                    self.assertEqual(it["volumes"], [f"{name}:/data"] + certificates)
-                    self.assertEqual(env["HIGHWATER_SECURITY_INSECURE"], "false" if self.has_tls else "true")
-                    self.assertIn(name, self.file["volumes"])
-                    self.assertEqual(port_of(env["HIGHWATER_NODE_METRICS_LISTEN"]), METRICS_PORT)
+                    assert it["volumes"] == [f"{name}:/data"] + certificates
+                    assert env["HIGHWATER_SECURITY_INSECURE"] == ("false" if self.has_tls else "true")
+                    assert name in self.file["volumes"]
+                    assert port_of(env["HIGHWATER_NODE_METRICS_LISTEN"]) == METRICS_PORT
 
     def test_brokers_know_the_controllers_and_the_command_line_knows_the_brokers(self):
         controllers = [f"controller-{n}:9093" for n in (1, 2, 3)]
         for it in self.nodes("broker").values():
-            self.assertEqual(it["environment"]["HIGHWATER_BROKER_CONTROLLERS"].split(","), controllers)
+            assert it["environment"]["HIGHWATER_BROKER_CONTROLLERS"].split(",") == controllers
             # Compose stops dependent services first. So brokers stop before the controllers, and can still hand over
             # their leadership.
-            self.assertEqual(
-                sorted(it["depends_on"]), ["certificates"] * self.has_tls + sorted(self.nodes("controller"))
-            )
+            assert sorted(it["depends_on"]) == ["certificates"] * self.has_tls + sorted(self.nodes("controller"))
         bootstrap = self.services["cli"]["environment"]["HIGHWATER_BOOTSTRAP"].split(",")
-        self.assertEqual(bootstrap, [f"{name}:9092" for name in self.nodes("broker")])
-        self.assertLessEqual(set(self.services["cli"]["environment"]), COMMAND_VARIABLES)
+        assert bootstrap == [f"{name}:9092" for name in self.nodes("broker")]
+        assert set(self.services["cli"]["environment"]) <= COMMAND_VARIABLES
 
     def test_commands_exist(self):
-        self.assertEqual(highwater("health", "--help").returncode, 0)
-        self.assertEqual(highwater("server", "--help").returncode, 0)
+        assert highwater("health", "--help").returncode == 0
+        assert highwater("server", "--help").returncode == 0
         for it in {**self.nodes("controller"), **self.nodes("broker")}.values():
-            self.assertEqual(it["command"], ["server"])
+            assert it["command"] == ["server"]
 
     def prometheus_config(self):
         name = self.services["prometheus"]["command"][0].removeprefix("--config.file=/etc/prometheus/")
@@ -204,14 +201,12 @@ class Compose(Case):
             for name, it in self.services.items()
             if "HIGHWATER_NODE_METRICS_LISTEN" in (it.get("environment") or {})
         ]
-        self.assertEqual(sorted(targets), sorted(f"{name}:{METRICS_PORT}" for name in nodes))
-        self.assertEqual(
-            {job.get("scheme", "http") for job in config["scrape_configs"]}, {"https" if self.has_tls else "http"}
-        )
+        assert sorted(targets) == sorted(f"{name}:{METRICS_PORT}" for name in nodes)
+        assert {job.get("scheme", "http") for job in config["scrape_configs"]} == {"https" if self.has_tls else "http"}
 
 
-class ComposeWithTls(Compose):
-    file = merge(Compose.file, yaml.safe_load((ROOT / "deploy/compose.tls.yml").read_text()))
+class TestComposeWithTls(TestCompose):
+    file = merge(TestCompose.file, yaml.safe_load((ROOT / "deploy/compose.tls.yml").read_text()))
     services = file["services"]
     has_tls = True
 
@@ -220,7 +215,7 @@ class ComposeWithTls(Compose):
         other service then has, by their paths in its container."""
         it = self.services["certificates"]
         for volume, path in (mount.split(":") for mount in it["volumes"]):
-            self.assertIn(volume, self.file["volumes"])
+            assert volume in self.file["volumes"]
             (root / volume).mkdir(exist_ok=True)
             link = root / "container" / path.lstrip("/")
             link.parent.mkdir(parents=True, exist_ok=True)
@@ -229,7 +224,7 @@ class ComposeWithTls(Compose):
         words = it.get("entrypoint", ["/highwater"]) + it["command"].split()
         words = [re.sub(r"/(data|export)\b", rf"{root}/container/\1", word.replace("$$", "$")) for word in words]
         made = subprocess.run([word.replace("/highwater", BINARY) for word in words], capture_output=True, timeout=30)
-        self.assertEqual(made.returncode, 0, made.stderr)
+        assert made.returncode == 0, made.stderr
         files = {name: {} for name in self.services if name != "certificates"}
         for name, found in files.items():
             for volume, path, *_ in (mount.split(":") for mount in self.services[name].get("volumes", [])):
@@ -238,17 +233,17 @@ class ComposeWithTls(Compose):
         return files
 
     def test_the_first_start_makes_all_certificates_and_later_starts_keep_them(self):
-        self.assertEqual(self.services["certificates"]["restart"], "no")
+        assert self.services["certificates"]["restart"] == "no"
         with tempfile.TemporaryDirectory() as directory:
             first = self.start_certificates(Path(directory))
-            self.assertEqual(self.start_certificates(Path(directory)), first)
+            assert self.start_certificates(Path(directory)) == first
         for name, it in {**self.nodes("controller"), **self.nodes("broker"), "cli": self.services["cli"]}.items():
             files = {value for value in it["environment"].values() if str(value).startswith("/certificates/")}
-            self.assertLessEqual(files, set(first[name]), name)
+            assert files <= set(first[name]), name
             if name != "cli":
-                self.assertEqual(it["environment"]["HIGHWATER_SECURITY_CERTIFICATE"], f"/certificates/{name}.pem")
-                self.assertEqual(it["depends_on"]["certificates"], {"condition": "service_completed_successfully"})
-        self.assertLessEqual({"/certificates/cluster-ca.pem", "/certificates/metrics.token"}, set(first["prometheus"]))
+                assert it["environment"]["HIGHWATER_SECURITY_CERTIFICATE"] == f"/certificates/{name}.pem"
+                assert it["depends_on"]["certificates"] == {"condition": "service_completed_successfully"}
+        assert {"/certificates/cluster-ca.pem", "/certificates/metrics.token"} <= set(first["prometheus"])
 
     def test_no_container_has_the_private_key_of_another(self):
         with tempfile.TemporaryDirectory() as directory:
@@ -256,7 +251,7 @@ class ComposeWithTls(Compose):
         owners = {name: name for name in [*self.nodes("controller"), *self.nodes("broker")]} | {"cli": "user-admin"}
         for name, found in files.items():
             keys = [path for path, (content, _) in found.items() if b"PRIVATE KEY" in content]
-            self.assertEqual(keys, [f"/certificates/{owners[name]}.key"] if name in owners else [], name)
+            assert keys == ([f"/certificates/{owners[name]}.key"] if name in owners else []), name
 
     def test_prometheus_has_the_authority_and_the_token_of_the_nodes(self):
         config = self.prometheus_config()
@@ -264,28 +259,28 @@ class ComposeWithTls(Compose):
             for target in job["static_configs"][0]["targets"]:
                 node = self.services[target.split(":")[0]]
                 env = node["environment"]
-                self.assertEqual((job["scheme"], env["HIGHWATER_NODE_METRICS_TLS"]), ("https", "true"))
-                self.assertEqual(job["tls_config"], {"ca_file": env["HIGHWATER_SECURITY_CLUSTER_CA"]})
-                self.assertEqual(job["authorization"], {"credentials_file": env["HIGHWATER_NODE_METRICS_TOKEN_FILE"]})
+                assert (job["scheme"], env["HIGHWATER_NODE_METRICS_TLS"]) == ("https", "true")
+                assert job["tls_config"] == {"ca_file": env["HIGHWATER_SECURITY_CLUSTER_CA"]}
+                assert job["authorization"] == {"credentials_file": env["HIGHWATER_NODE_METRICS_TOKEN_FILE"]}
         prometheus = self.services["prometheus"]
         # Only the owner of the token and its group can read it.
-        self.assertEqual(prometheus["group_add"], [NOBODY])
+        assert prometheus["group_add"] == [NOBODY]
 
 
-class Observability(Case):
-    compose = Compose.services
+class TestObservability:
+    compose = TestCompose.services
 
     def test_mounted_files_exist_and_images_have_a_fixed_version(self):
         for name in ("prometheus", "grafana"):
             it = self.compose[name]
-            self.assertRegex(it["image"], r":v?\d+\.\d+\.\d+\}$")
+            assert re.search(r":v?\d+\.\d+\.\d+\}$", it["image"])
             for volume in it["volumes"]:
                 source = volume.split(":")[0]
                 if source.startswith("./"):
-                    self.assertTrue((ROOT / source).exists(), source)
-                    self.assertTrue(volume.endswith(":ro"), volume)
+                    assert (ROOT / source).exists(), source
+                    assert volume.endswith(":ro"), volume
                 else:
-                    self.assertIn(source, Compose.file["volumes"])
+                    assert source in TestCompose.file["volumes"]
 
     def test_grafana_finds_its_source_and_its_dashboard(self):
         mounts = dict(volume.split(":")[:2] for volume in self.compose["grafana"]["volumes"])
@@ -293,49 +288,45 @@ class Observability(Case):
         provider = yaml.safe_load((ROOT / "deploy/grafana/provisioning/dashboards/highwater.yml").read_text())
         directory = provider["providers"][0]["options"]["path"]
         home = Path(self.compose["grafana"]["environment"]["GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH"])
-        self.assertEqual(str(home.parent), directory)
+        assert str(home.parent) == directory
         dashboard = json.loads((ROOT / mounts[directory] / home.name).read_text())
         source = yaml.safe_load((ROOT / "deploy/grafana/provisioning/datasources/prometheus.yml").read_text())
         source = source["datasources"][0]
-        self.assertEqual(source["url"], "http://prometheus:9090")
+        assert source["url"] == "http://prometheus:9090"
         queries = [panel for panel in dashboard["panels"] if panel.get("targets")]
-        self.assertTrue(queries)
+        assert queries
         for panel in queries:
-            self.assertEqual(panel["datasource"]["uid"], source["uid"], panel["title"])
+            assert panel["datasource"]["uid"] == source["uid"], panel["title"]
 
 
-class Systemd(Case):
+class TestSystemd:
     unit = (ROOT / "deploy/systemd/highwater.service").read_text()
 
     def value(self, key):
         return re.findall(rf"^{key}=(.*)$", self.unit, re.M)[-1]
 
     def test_the_time_to_stop_is_longer_than_a_shutdown(self):
-        self.assertGreater(int(self.value("TimeoutStopSec")), shutdown_seconds())
+        assert int(self.value("TimeoutStopSec")) > shutdown_seconds()
 
     def test_the_unit_runs_an_existing_command_as_a_user_that_is_created(self):
         command = self.value("ExecStart").split()
-        self.assertEqual(command[:3], ["/usr/bin/highwater", "server", "--config"])
-        self.assertIn("--config", highwater("server", "--help").stdout)
+        assert command[:3] == ["/usr/bin/highwater", "server", "--config"]
+        assert "--config" in highwater("server", "--help").stdout
         user = self.value("User")
-        self.assertNotEqual(user, "root")
-        self.assertIn(f"\nu {user} ", (ROOT / "deploy/systemd/highwater.sysusers").read_text())
+        assert user != "root"
+        assert f"\nu {user} " in (ROOT / "deploy/systemd/highwater.sysusers").read_text()
 
     def test_the_example_keeps_its_data_where_the_unit_may_write(self):
         config = (ROOT / "deploy/systemd/highwater.toml").read_text()
         directory = "/var/lib/" + self.value("StateDirectory") + "/"
         paths = re.findall(r'^data_dirs? = .*"(/[^"]+)"', config, re.M)
-        self.assertEqual(len(paths), 2)
+        assert len(paths) == 2
         for path in paths:
-            self.assertTrue(path.startswith(directory), path)
+            assert path.startswith(directory), path
 
     def test_systemd_does_not_restart_a_server_with_a_wrong_configuration(self):
         with tempfile.NamedTemporaryFile(suffix=".toml") as wrong:
             wrong.write(b"[broker]\nid = true\n")
             wrong.flush()
             ended = highwater("server", "--config", wrong.name)
-        self.assertEqual(str(ended.returncode), self.value("RestartPreventExitStatus"), ended.stderr)
-
-
-if __name__ == "__main__":
-    unittest.main()
+        assert str(ended.returncode) == self.value("RestartPreventExitStatus"), ended.stderr

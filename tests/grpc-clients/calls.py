@@ -1,8 +1,10 @@
-"""Calls and streams of a gRPC client, which all checks share."""
+"""Calls and streams of a gRPC client, which all tests share."""
 
 import contextlib
+import os
 import queue
 import select
+import signal
 import socket
 import socketserver
 import threading
@@ -266,3 +268,13 @@ class Member:
     def leave(self):
         self.requests.put(None)
         self.read_to_end()
+
+
+@contextlib.contextmanager
+def suspended(node):
+    node.process.send_signal(signal.SIGSTOP)
+    try:
+        os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
+        yield
+    finally:
+        node.process.send_signal(signal.SIGCONT)

@@ -1,18 +1,17 @@
 """Runs the configurations of docs/guides/load-balancers.md, and streams through them.
 
-Skips a proxy that is not installed.
-
-Usage: proxies.py path/to/highwater nginx|envoy
+The file's name keeps it out of run.sh. `just proxies` and `just envoy` each run one of its tests.
 """
 
 import re
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
+
+import pytest
 
 from calls import Member, connect, publish_request
 from cluster import SOON_S, SupervisedCluster, reserve_ports, until
@@ -52,9 +51,21 @@ def check_streams(address, topic):
     member.leave()
 
 
-def check_proxy(name, command_of, marker, cluster, port):
+@pytest.fixture
+def cluster(binary, tmp_path):
+    with SupervisedCluster(binary, tmp_path / "data") as running:
+        yield running
+
+
+@pytest.mark.parametrize(
+    ("name", "command_of", "marker"),
+    [("nginx", command_of_nginx, "grpc_pass"), ("envoy", command_of_envoy, "static_resources")],
+    ids=["nginx", "envoy"],
+)
+def test_streams_outlast_the_default_timeouts(name, command_of, marker, cluster):
     if not shutil.which(name):
-        return print(f"SKIPPED: {name} is not installed")
+        pytest.skip(f"{name} is not installed")
+    port = reserve_ports()
     [config] = [
         block for block in re.findall(r"^```text\n(.*?)^```$", GUIDE.read_text(), re.M | re.S) if marker in block
     ]
@@ -70,9 +81,3 @@ def check_proxy(name, command_of, marker, cluster, port):
             check_streams(f"127.0.0.1:{port}", name)
         finally:
             proxy.terminate()
-    print(f"Ran the streams through {name}")
-
-
-with tempfile.TemporaryDirectory() as root, SupervisedCluster(sys.argv[1], Path(root, "data")) as running:
-    proxies = {"nginx": (command_of_nginx, "grpc_pass"), "envoy": (command_of_envoy, "static_resources")}
-    check_proxy(sys.argv[2], *proxies[sys.argv[2]], running, reserve_ports())

@@ -1,4 +1,8 @@
 #!/usr/bin/env bash
-# Tests a real cluster with a Python client that is generated from the .proto files. Needs Python with venv.
-# Usage: run.sh path/to/highwater
-exec "$(dirname "$0")/../python/run.sh" "$(dirname "$0")/grpc_client.py" "$@"
+# Tests real clusters with stubs that are generated from the .proto files, and with the Python client.
+# Usage: run.sh path/to/highwater [pytest's arguments]
+# Needs Python with venv.
+set -euo pipefail
+binary=$(realpath "$1"); shift
+cd "$(dirname "$0")"
+exec ../python/pytest.sh "$binary" "$@"

@@ -2,7 +2,6 @@
 
 import itertools
 import re
-from pathlib import Path
 
 import pytest
 
@@ -12,15 +11,6 @@ from loads import LOADS
 
 # Tests move replicas and leaders themselves, and rely on these to stay where they are otherwise.
 NOTHING_MOVES_BY_ITSELF = ["controller.auto_balance=false", "controller.preferred_leader_interval_ms=0"]
-
-
-def pytest_addoption(parser):
-    parser.addoption("--binary", required=True, help="the highwater to test")
-
-
-@pytest.fixture(scope="session")
-def binary(request):
-    return Path(request.config.getoption("--binary")).resolve()
 
 
 @pytest.fixture(scope="session")

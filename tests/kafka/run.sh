@@ -14,5 +14,5 @@ if [ -z "${HIGHWATER_KAFKA_CLIENTS_JARS:-}" ] && command -v javac >/dev/null; th
 fi
 [ -n "${HIGHWATER_KAFKA_CLIENTS_JARS:-}" ] || echo "SKIPPED: the tests of the Java client need a JDK"
 # Most tests spend their time waiting. So two files run at a time, each with a cluster of its own.
-../python/run.sh -m pytest -p no:cacheprovider --quiet --tb=short --durations=5 --numprocesses=2 --dist=loadfile \
-  --rootdir . -c pytest.ini "--binary=$binary" "${@:-.}"
+# `-rfE` prints no SKIPPED for the tests of Kafka's command line tools, which no check can install.
+../python/pytest.sh "$binary" -rfE --durations=5 --numprocesses=2 --dist=loadfile --rootdir . -c pytest.ini "${@:-.}"

@@ -12,22 +12,33 @@ import lz4.frame
 import pytest
 import zstandard
 
+import wire
 from clients import CODEC_NUMBERS, Confluent, Record
 from cluster import SOON_S
 from loads import LOADS, check_log
+from wire import batch_around, frame, record
 
 MORE_BYTES_MAX = 96 << 20
 PRODUCE, FETCH, METADATA, API_VERSIONS = 0, 1, 3, 18
 
 
-def frame(key, version, body, correlation_id=7):
-    """Builds a request with the older kind of header, which has no tagged fields."""
-    request = struct.pack(">hhih", key, version, correlation_id, 4) + b"evil" + body
-    return struct.pack(">i", len(request)) + request
+def metadata(*topics):
+    return wire.request("Metadata", 1, {"Topics": [{"Name": topic} for topic in topics]})
 
 
-def text(value):
-    return struct.pack(">h", len(value)) + value.encode()
+def fetch(topic, wait_ms, bytes_max=1 << 20):
+    topics = [{"Topic": topic, "Partitions": [{"PartitionMaxBytes": bytes_max}]}]
+    return wire.request("Fetch", 4, {"MaxWaitMs": wait_ms, "MinBytes": 1, "MaxBytes": bytes_max, "Topics": topics})
+
+
+def produce(topic, partition, records):
+    topics = [{"Name": topic, "PartitionData": [{"Index": partition, "Records": records}]}]
+    return wire.request("Produce", 3, {"Acks": -1, "TimeoutMs": SOON_S * 1000, "TopicData": topics})
+
+
+def produced(response):
+    """Returns the result of the only partition in a response to `produce`."""
+    return wire.response("Produce", 3, response)["Responses"][0]["PartitionResponses"][0]
 
 
 class RawConnection:
@@ -106,7 +117,7 @@ def test_lengths_that_are_wrong_close_the_connection(leader):
 
 def test_incomplete_and_invalid_requests_close_the_connection(leader):
     broker, topic, load, before = leader
-    whole = frame(METADATA, 1, struct.pack(">i", 1) + text(topic))
+    whole = metadata(topic)
     connection = RawConnection(broker.kafka)
     assert connection.send(whole) and connection.next_response()
     for body in [
@@ -114,7 +125,7 @@ def test_incomplete_and_invalid_requests_close_the_connection(leader):
         # Arrays that claim 2^31 - 1, -1000 and a million topics.
         struct.pack(">i", 2**31 - 1),
         struct.pack(">i", -1000),
-        struct.pack(">i", 1_000_000) + text("t"),
+        struct.pack(">ih", 1_000_000, 1) + b"t",
         # Names that are longer than the request, and of a negative length.
         struct.pack(">ih", 1, 32_000) + b"t",
         struct.pack(">ih", 1, -7),
@@ -152,7 +163,7 @@ def test_unknown_apis_and_versions_close_the_connection(leader):
     # A newer version of ApiVersions gets a response, so that the client can try an older one: UNSUPPORTED_VERSION, and
     # the supported versions.
     connection = RawConnection(broker.kafka)
-    connection.send(frame(API_VERSIONS, 99, b"\0" * 16))
+    connection.send(frame(API_VERSIONS, 99, b"\0" * 16, 7))
     correlation_id, error, count = struct.unpack_from(">ihi", connection.next_response())
     assert (correlation_id, error) == (7, 35) and count >= 9
     connection.send(frame(API_VERSIONS, 0, b"", 8))
@@ -165,13 +176,9 @@ def test_random_bytes_and_broken_requests(leader):
     broker, topic, load, before = leader
     rng = random.Random(20_260_728)
     sound = [
-        frame(METADATA, 1, struct.pack(">i", 1) + text(topic)),
-        frame(
-            FETCH,
-            4,
-            struct.pack(">iiiibi", -1, 10, 1, 1 << 20, 0, 1) + text(topic) + struct.pack(">iiqi", 1, 0, 0, 1 << 20),
-        ),
-        produce(topic, 0, batch(b"\0" * 10)),
+        metadata(topic),
+        fetch(topic, wait_ms=10),
+        produce(topic, 0, batch_around(b"\0" * 10)),
         frame(API_VERSIONS, 0, b""),
     ]
     for n in range(300):
@@ -191,42 +198,6 @@ def test_random_bytes_and_broken_requests(leader):
     check_memory(broker, before)
 
 
-CRC32C = []
-for n in range(256):
-    for _ in range(8):
-        n = (n >> 1) ^ (0x82F63B78 if n & 1 else 0)
-    CRC32C.append(n)
-
-
-def crc32c(data):
-    crc = 0xFFFFFFFF
-    for byte in data:
-        crc = CRC32C[(crc ^ byte) & 0xFF] ^ (crc >> 8)
-    return crc ^ 0xFFFFFFFF
-
-
-def record(value):
-    """Encodes a record without key and headers. It must be so small that each length fits into one byte."""
-    body = b"\0\0\0\x01" + bytes([len(value) * 2]) + value + b"\0"
-    return bytes([len(body) * 2]) + body
-
-
-def batch(records, count=1, attributes=0, magic=2, crc=None, length=None, last=None):
-    """Encodes a record batch. The arguments can make parts of it invalid."""
-    last = count - 1 if last is None else last
-    summed = struct.pack(">hiqqqhii", attributes, last, 0, 0, -1, -1, -1, count) + records
-    crc = crc32c(summed) if crc is None else crc
-    length = 9 + len(summed) if length is None else length
-    return struct.pack(">qiibI", 0, length, 0, magic, crc) + summed
-
-
-def produce(topic, partition, records):
-    head = (
-        struct.pack(">hhii", -1, -1, SOON_S * 1000, 1) + text(topic) + struct.pack(">iii", 1, partition, len(records))
-    )
-    return frame(PRODUCE, 3, head + records)
-
-
 def test_invalid_batches_are_rejected(cluster, leader, new_topic):
     broker, _, load, before = leader
     topic = new_topic()
@@ -234,23 +205,23 @@ def test_invalid_batches_are_rejected(cluster, leader, new_topic):
     one = record(b"sound")
     corrupt, invalid_request, unsupported_codec, invalid = 2, 42, 76, 87
     rejected = {
-        "a wrong checksum": (batch(one, crc=12345), {corrupt}),
-        "more records than are there": (batch(one, count=1000), {invalid, corrupt}),
-        "fewer records than are there": (batch(one + one, count=1), {invalid, corrupt}),
-        "no records": (batch(b"", count=0), {invalid, corrupt}),
-        "a negative count": (batch(one, count=-1), {invalid, corrupt}),
-        "a count of 2^31 - 1": (batch(one, count=2**31 - 1), {invalid, corrupt}),
-        "offsets that do not fit the count": (batch(one, last=5), {invalid, corrupt}),
-        "a length beyond its bytes": (batch(one, length=10_000), {invalid, corrupt}),
-        "a negative length": (batch(one, length=-1), {invalid, corrupt}),
-        "a length of less than a header": (batch(one, length=10), {invalid, corrupt}),
-        "no codec of this number": (batch(one, attributes=6), {invalid, corrupt, unsupported_codec}),
-        "a control batch of a client's": (batch(one, attributes=0x20), {invalid}),
-        "records that are no records": (batch(b"\xff" * 50), {invalid, corrupt}),
-        "an older format": (batch(one, magic=1), {invalid, corrupt, 43}),
-        "a newer format": (batch(one, magic=3), {invalid, corrupt, 43}),
-        "half a header": (batch(one)[:30], {invalid, corrupt}),
-        "gzip that is none": (batch(b"\xff" * 50, attributes=1), {invalid, corrupt}),
+        "a wrong checksum": (batch_around(one, bad_crc=True), {corrupt}),
+        "more records than are there": (batch_around(one, count=1000), {invalid, corrupt}),
+        "fewer records than are there": (batch_around(one + one, count=1), {invalid, corrupt}),
+        "no records": (batch_around(b"", count=0), {invalid, corrupt}),
+        "a negative count": (batch_around(one, count=-1), {invalid, corrupt}),
+        "a count of 2^31 - 1": (batch_around(one, count=2**31 - 1), {invalid, corrupt}),
+        "offsets that do not fit the count": (batch_around(one, last_delta=5), {invalid, corrupt}),
+        "a length beyond its bytes": (batch_around(one, length=10_000), {invalid, corrupt}),
+        "a negative length": (batch_around(one, length=-1), {invalid, corrupt}),
+        "a length of less than a header": (batch_around(one, length=10), {invalid, corrupt}),
+        "no codec of this number": (batch_around(one, attributes=6), {invalid, corrupt, unsupported_codec}),
+        "a control batch of a client's": (batch_around(one, attributes=0x20), {invalid}),
+        "records that are no records": (batch_around(b"\xff" * 50), {invalid, corrupt}),
+        "an older format": (batch_around(one, magic=1), {invalid, corrupt, 43}),
+        "a newer format": (batch_around(one, magic=3), {invalid, corrupt, 43}),
+        "half a header": (batch_around(one)[:30], {invalid, corrupt}),
+        "gzip that is none": (batch_around(b"\xff" * 50, attributes=1), {invalid, corrupt}),
         "no bytes": (b"", {invalid, corrupt, invalid_request}),
     }
     connection = RawConnection(at.kafka)
@@ -258,26 +229,16 @@ def test_invalid_batches_are_rejected(cluster, leader, new_topic):
         assert connection.send(produce(topic, 0, records)), what
         response = connection.next_response()
         assert response is not None, f"{what}: the connection was closed"
-        (error,) = struct.unpack_from(">h", response, len(response) - 4 - 8 - 8 - 2)
+        error = produced(response)["ErrorCode"]
         assert error in errors, f"{what}: error {error}"
     # The same connection still accepts a valid batch.
-    assert connection.send(produce(topic, 0, batch(one)))
-    response = connection.next_response()
-    error, offset = struct.unpack_from(">hq", response, len(response) - 4 - 8 - 8 - 2)
-    assert (error, offset) == (0, 0)
+    assert connection.send(produce(topic, 0, batch_around(one)))
+    result = produced(connection.next_response())
+    assert (result["ErrorCode"], result["BaseOffset"]) == (0, 0)
     [got] = Confluent(cluster.kafka).consume(topic, {0: 0}, 1)
     assert got.value == b"sound"
     load.until_acknowledged(200)
     check_memory(broker, before)
-
-
-def varint(value):
-    """Encodes a length as in records: a variable-length integer in zigzag encoding."""
-    value, out = value * 2, b""
-    while value > 0x7F:
-        out += bytes([value & 0x7F | 0x80])
-        value >>= 7
-    return out + bytes([value])
 
 
 def large_window(data):
@@ -285,12 +246,6 @@ def large_window(data):
     parameters = zstandard.ZstdCompressionParameters.from_level(3, window_log=27)
     packer = zstandard.ZstdCompressor(compression_params=parameters).compressobj()
     return packer.compress(data) + packer.flush()
-
-
-def zeros(length, offset_delta):
-    """Encodes a valid record whose value is `length` zeros."""
-    body = b"\0\0" + varint(offset_delta) + b"\x01" + varint(length) + bytes(length) + b"\0"
-    return varint(len(body)) + body
 
 
 PACKED_BY = {
@@ -326,11 +281,11 @@ def test_a_batch_that_decompresses_to_a_large_size_takes_little_memory(
     # This waits until the broker knows that it leads the partition.
     Confluent(cluster.kafka).produce(topic, [Record(b"sound", partition=0)])
     if of_one_record:
-        count, records = 1, zeros(mebibytes << 20, 0)
+        count, records = 1, record(bytes(mebibytes << 20))
     else:
-        count, records = mebibytes, b"".join(zeros((1 << 20) - 100, it) for it in range(mebibytes))
+        count, records = mebibytes, b"".join(record(bytes((1 << 20) - 100), offset_delta=it) for it in range(mebibytes))
     packed = PACKED_BY[codec](records)
-    request = produce(topic, 0, batch(packed, count=count, attributes=CODEC_NUMBERS[codec.split()[0]]))
+    request = produce(topic, 0, batch_around(packed, count=count, attributes=CODEC_NUMBERS[codec.split()[0]]))
     # The request itself is small enough, so it is not rejected for its own size.
     assert len(request) < 1 << 20, f"{len(request)} bytes"
     too_large = 10 if mebibytes > UNPACKED_MAX_MIB else 0
@@ -342,7 +297,7 @@ def test_a_batch_that_decompresses_to_a_large_size_takes_little_memory(
     for it in connections:
         response = it.next_response()
         assert response is not None, "the connection was closed"
-        (error,) = struct.unpack_from(">h", response, len(response) - 4 - 8 - 8 - 2)
+        error = produced(response)["ErrorCode"]
         assert error == too_large, f"error {error}"
         it.close()
     check_memory(broker, before)
@@ -373,11 +328,7 @@ def test_a_client_that_does_not_read_its_responses_takes_little_memory(cluster, 
     broker = cluster.brokers[cluster.leader(topic)]
     before = broker.forget_peak()
     Confluent(broker.kafka).produce(topic, [Record(os.urandom(500_000), partition=0) for _ in range(20)])
-    ask = frame(
-        FETCH,
-        4,
-        struct.pack(">iiiibi", -1, 100, 1, 50 << 20, 0, 1) + text(topic) + struct.pack(">iiqi", 1, 0, 0, 50 << 20),
-    )
+    ask = fetch(topic, wait_ms=100, bytes_max=50 << 20)
     connections = [RawConnection(broker.kafka) for _ in range(10)]
     for it in connections:
         # Sends as many requests as the connection accepts without waiting.

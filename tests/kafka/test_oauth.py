@@ -1,7 +1,6 @@
 """Authentication with tokens (OAUTHBEARER), with each Kafka client that has them."""
 
 import json
-import struct
 import subprocess
 import time
 
@@ -13,12 +12,13 @@ import pytest
 from confluent_kafka.admin import AclOperation, ResourceType
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
+import wire
 from cluster import SOON_S, until
 from jvm import JARS, compiled
-from test_bad_input import METADATA, RawConnection, frame, text
+from test_bad_input import RawConnection, metadata
 from test_security import COPIES, SASL, SASL_SSL, SSL, Secured, java_settings
 
-SASL_HANDSHAKE, SASL_AUTHENTICATE, AUTHENTICATION_FAILED = 17, 36, 58
+AUTHENTICATION_FAILED = 58
 ISSUER, AUDIENCE = "https://id.example.org", "highwater"
 RSA_KEY, OTHER_KEY = (rsa.generate_private_key(65537, 2048) for _ in range(2))
 EC_KEY = ec.generate_private_key(ec.SECP256R1())
@@ -99,18 +99,14 @@ def test_each_client_can_log_in_with_a_token_and_use_its_permissions(secured, to
 
 def send_message(connection, message):
     """Sends a message of the mechanism. Returns the error's code, the server's message and the lifetime in ms."""
-    assert connection.send(frame(SASL_AUTHENTICATE, 1, struct.pack(">i", len(message)) + message))
-    response = connection.next_response()[4:]
-    code, error_length = struct.unpack(">hh", response[:4])
-    rest = response[4 + max(error_length, 0) :]
-    [length] = struct.unpack(">i", rest[:4])
-    [lifetime_ms] = struct.unpack(">q", rest[4 + length :])
-    return code, rest[4 : 4 + length], lifetime_ms
+    assert connection.send(wire.request("SaslAuthenticate", 1, {"AuthBytes": message}))
+    response = wire.response("SaslAuthenticate", 1, connection.next_response())
+    return response["ErrorCode"], response["AuthBytes"], response["SessionLifetimeMs"]
 
 
 def log_in(connection, token, act_as=""):
-    connection.send(frame(SASL_HANDSHAKE, 1, text("OAUTHBEARER")))
-    assert connection.next_response()[4:6] == b"\0\0"
+    connection.send(wire.request("SaslHandshake", 1, {"Mechanism": "OAUTHBEARER"}))
+    assert wire.response("SaslHandshake", 1, connection.next_response())["ErrorCode"] == 0
     header = f"n,a={act_as}," if act_as else "n,,"
     return send_message(connection, f"{header}\x01auth=Bearer {token}\x01\x01".encode())
 
@@ -158,7 +154,7 @@ def test_a_login_ends_with_its_token(secured):
     connection = RawConnection(f"127.0.0.1:{SASL}")
 
     def get_metadata():
-        return connection.send(frame(METADATA, 1, struct.pack(">i", 0))) and connection.next_response()
+        return connection.send(metadata()) and connection.next_response()
 
     ends = int(time.time()) + 3
     code, message, lifetime_ms = log_in(connection, make_token(exp=ends))

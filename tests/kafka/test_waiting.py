@@ -4,20 +4,14 @@ They must cost almost nothing while they wait, and wake up when records come.
 """
 
 import resource
-import struct
 
 from clients import Confluent, Record
 from cluster import until
-from test_bad_input import FETCH, RawConnection, frame, text
+from test_bad_input import RawConnection, fetch
 
 CONSUMERS = 500
 # For a connection and its request. Both the broker and the client have buffers for it.
 MORE_BYTES_EACH_MAX = 64 << 10
-
-
-def fetch(topic, wait_ms):
-    head = struct.pack(">iiiibi", -1, wait_ms, 1, 1 << 20, 0, 1)
-    return frame(FETCH, 4, head + text(topic) + struct.pack(">iiqi", 1, 0, 0, 1 << 20))
 
 
 def test_long_polls_cost_nothing_while_they_wait_and_end_with_the_first_record(cluster, new_topic):

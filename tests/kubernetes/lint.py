@@ -9,7 +9,6 @@ import re
 import shutil
 import subprocess
 import tempfile
-import unittest
 from pathlib import Path
 
 import kubernetes_validate
@@ -77,11 +76,11 @@ def highwater(*args):
     return subprocess.run([os.environ["HIGHWATER"], *args], env={}, capture_output=True, text=True, timeout=60)
 
 
-class Chart(unittest.TestCase):
+class TestChart:
     def test_helm_and_kubernetes_accept_all_variants(self):
         for values in VARIANTS:
             linted = helm("lint", "--strict", values=values)
-            self.assertEqual(linted.returncode, 0, linted.stdout)
+            assert linted.returncode == 0, linted.stdout
         distinct = {json.dumps(found): found for objects in RENDERED for found in objects.values()}
         for found in distinct.values():
             if not re.match(r"cert-manager|monitoring", found["apiVersion"]):
@@ -99,13 +98,13 @@ class Chart(unittest.TestCase):
                     os.devnull,
                     *[flag.replace("$(NODE_ID)", "2") for flag in flags],
                 )
-                self.assertEqual(checked.returncode, 0, checked.stderr)
+                assert checked.returncode == 0, checked.stderr
 
     def test_the_binary_knows_the_commands_of_all_jobs(self):
         pods = [found["spec"]["template"]["spec"] for (kind, _), found in render(EVERYTHING).items() if kind == "Job"]
-        self.assertEqual(len(pods), 4)
+        assert len(pods) == 4
         for container in [container for pod in pods for container in pod["initContainers"] + pod["containers"]]:
-            self.assertEqual(highwater(*container["args"], "--help").returncode, 0, container["args"])
+            assert highwater(*container["args"], "--help").returncode == 0, container["args"]
 
     def test_a_hook_learns_of_all_users_and_acls_also_if_none_are_left(self):
         def arguments(objects):
@@ -115,8 +114,8 @@ class Chart(unittest.TestCase):
 
         command = ["kubernetes", "users", "hw-users"]
         named = ["--keep=billing", "--acl=--allow=User:billing --producer --topic orders"]
-        self.assertEqual([arguments(objects) for objects in RENDERED[:2]], [command, command + named])
-        self.assertIn("hw-users", RENDERED[0]["Role", "hw-hooks"]["rules"][1]["resourceNames"])
+        assert [arguments(objects) for objects in RENDERED[:2]] == [command, command + named]
+        assert "hw-users" in RENDERED[0]["Role", "hw-hooks"]["rules"][1]["resourceNames"]
 
     def test_wrong_values_are_rejected_with_a_reason(self):
         for values, reason in [
@@ -134,7 +133,7 @@ class Chart(unittest.TestCase):
             ({"controllers": {"settings": {"broker.cache_bytes": "1GiB"}}}, "move it to brokers.settings"),
             ({"users": [{**EVERYTHING["users"][0], "acls": ['--consumer --group "*"']}]}, "acls"),
         ]:
-            self.assertIn(reason, helm("template", "hw", values=values).stderr, values)
+            assert reason in helm("template", "hw", values=values).stderr, values
 
     def test_a_hook_rejects_wrong_settings_before_anything_changes(self):
         def exit_codes(values):
@@ -143,20 +142,16 @@ class Chart(unittest.TestCase):
                 step["name"]: highwater(*step["args"]).returncode for step in pod["initContainers"] + pod["containers"]
             }
 
-        self.assertEqual(exit_codes(EVERYTHING), {"controller-settings": 0, "broker-settings": 0})
+        assert exit_codes(EVERYTHING) == {"controller-settings": 0, "broker-settings": 0}
         for settings in [{"broker.cache_bytes": "much"}, {"broker.no_such_setting": 1}]:
-            self.assertEqual(
-                exit_codes({"brokers": {"settings": settings}}), {"controller-settings": 0, "broker-settings": 2}
-            )
-        self.assertEqual(
-            exit_codes({"brokers": {"settings": {"broker.cache_bytes": "$(CACHE)"}}}), {"controller-settings": 0}
-        )
+            assert exit_codes({"brokers": {"settings": settings}}) == {"controller-settings": 0, "broker-settings": 2}
+        assert exit_codes({"brokers": {"settings": {"broker.cache_bytes": "$(CACHE)"}}}) == {"controller-settings": 0}
         weights = {
             name: int(job["metadata"]["annotations"]["helm.sh/hook-weight"])
             for (kind, name), job in RENDERED[0].items()
             if kind == "Job"
         }
-        self.assertLess(weights["hw-check"], min(weights["hw-scale"], weights["hw-secrets"]))
+        assert weights["hw-check"] < min(weights["hw-scale"], weights["hw-secrets"])
 
     def test_names_that_look_like_booleans_or_numbers_stay_strings(self):
         for found in render(
@@ -166,13 +161,13 @@ class Chart(unittest.TestCase):
 
     def test_a_subchart_needs_a_name_of_its_own_and_uses_it_everywhere(self):
         for values in VARIANTS[1:3]:
-            self.assertEqual(render({**values, "fullnameOverride": "hw"}, release="shop"), render(values))
+            assert render({**values, "fullnameOverride": "hw"}, release="shop") == render(values)
         with tempfile.TemporaryDirectory() as parent:
             shutil.copytree(CHART, f"{parent}/charts/highwater")
             Path(parent, "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
-            self.assertIn("set fullnameOverride", helm("template", "shop", values={}, chart=parent).stderr)
-            self.assertEqual(
-                helm("template", "shop", values={"highwater": {"fullnameOverride": "hw"}}, chart=parent).returncode, 0
+            assert "set fullnameOverride" in helm("template", "shop", values={}, chart=parent).stderr
+            assert (
+                helm("template", "shop", values={"highwater": {"fullnameOverride": "hw"}}, chart=parent).returncode == 0
             )
 
     def test_external_services_take_further_fields(self):
@@ -180,34 +175,36 @@ class Chart(unittest.TestCase):
         spec = render({"external": {**VARIANTS[4]["external"], "serviceSpec": fields}})[
             "Service", "hw-broker-2-external"
         ]["spec"]
-        self.assertEqual(
-            spec, {**RENDERED[4]["Service", "hw-broker-2-external"]["spec"], **fields, "loadBalancerIP": "192.0.2.12"}
-        )
+        assert spec == {
+            **RENDERED[4]["Service", "hw-broker-2-external"]["spec"],
+            **fields,
+            "loadBalancerIP": "192.0.2.12",
+        }
 
     def test_the_same_values_render_the_same_objects(self):
-        self.assertEqual(render(EVERYTHING), render(EVERYTHING))
+        assert render(EVERYTHING) == render(EVERYTHING)
 
     def test_scaling_changes_nothing_else_in_the_stateful_sets(self):
         three, four = render(EVERYTHING), render({**EVERYTHING, "brokers": {**EVERYTHING["brokers"], "replicas": 4}})
         three["StatefulSet", "hw-broker"]["spec"]["replicas"] = 4
         for name in ["hw-broker", "hw-controller"]:
-            self.assertEqual(three["StatefulSet", name], four["StatefulSet", name])
+            assert three["StatefulSet", name] == four["StatefulSet", name]
 
     def test_the_version_is_that_of_the_binary_and_is_in_no_immutable_field(self):
         version = highwater("--version").stdout.split()[1]
         chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
-        self.assertEqual((chart["version"], chart["appVersion"]), (version, version))
+        assert (chart["version"], chart["appVersion"]) == (version, version)
         spec = render({})["StatefulSet", "hw-broker"]["spec"]
-        self.assertNotIn(version, json.dumps([spec["selector"], spec["volumeClaimTemplates"]]))
+        assert version not in json.dumps([spec["selector"], spec["volumeClaimTemplates"]])
 
     def test_pods_have_enough_time_to_stop(self):
         source = (ROOT / "crates/server/src/process.rs").read_text()
         shutdown_seconds = int(re.search(r"SHUTDOWN_MAX: Duration = Duration::from_secs\((\d+)\)", source)[1])
         pod = pod_of(render({}, kubernetes="1.30.0-eks-1"), "StatefulSet", "hw-broker")
         pause_seconds = pod["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"]
-        self.assertGreater(pod["terminationGracePeriodSeconds"], pause_seconds + shutdown_seconds)
+        assert pod["terminationGracePeriodSeconds"] > pause_seconds + shutdown_seconds
         # Older versions reject the action `sleep`.
-        self.assertNotIn("lifecycle", pod_of(RENDERED[0], "StatefulSet", "hw-broker")["containers"][0])
+        assert "lifecycle" not in pod_of(RENDERED[0], "StatefulSet", "hw-broker")["containers"][0]
 
     def test_pod_templates_are_merged_by_name(self):
         containers = [
@@ -226,8 +223,8 @@ class Chart(unittest.TestCase):
         )
         original["env"].append({"name": "TZ", "value": "UTC"})
         del original["livenessProbe"]
-        self.assertEqual((pod["containers"], pod["topologySpreadConstraints"]), ([original, {"name": "sidecar"}], []))
-        self.assertEqual(objects["Job", "hw-setup"]["spec"]["template"]["metadata"]["annotations"], {"mesh": "off"})
+        assert (pod["containers"], pod["topologySpreadConstraints"]) == ([original, {"name": "sidecar"}], [])
+        assert objects["Job", "hw-setup"]["spec"]["template"]["metadata"]["annotations"] == {"mesh": "off"}
 
     def test_the_container_of_the_jobs_template_applies_to_each_step(self):
         variable, mount = {"name": "TZ", "value": "UTC"}, {"name": "extra", "mountPath": "/extra"}
@@ -243,7 +240,7 @@ class Chart(unittest.TestCase):
             for step in expected["initContainers"] + expected["containers"]:
                 step.update(env=[variable, *step.get("env", [])], volumeMounts=[mount, *step.get("volumeMounts", [])])
             expected.update(initContainers=[first, *expected["initContainers"]], volumes=[volume, *expected["volumes"]])
-            self.assertEqual(pod_of(objects, "Job", name), expected)
+            assert pod_of(objects, "Job", name) == expected
 
     def test_additions_keep_the_data_volume_and_the_administrator(self):
         containers = [{"name": "highwater", "volumeMounts": [{"name": "data", "mountPath": "/tmp", "subPath": "tmp"}]}]
@@ -252,65 +249,61 @@ class Chart(unittest.TestCase):
             "settings": {"security.super_users": ["User:ops"]},
         }
         (container,) = pod_of(render({"brokers": brokers}), "StatefulSet", "hw-broker")["containers"]
-        self.assertEqual(
-            [mount["mountPath"] for mount in container["volumeMounts"] if mount["name"] == "data"], ["/data", "/tmp"]
-        )
-        self.assertIn("--security-super-users=User:admin,User:ops", container["args"])
+        assert [mount["mountPath"] for mount in container["volumeMounts"] if mount["name"] == "data"] == [
+            "/data",
+            "/tmp",
+        ]
+        assert "--security-super-users=User:admin,User:ops" in container["args"]
 
     def test_only_brokers_get_the_bucket_and_its_credentials(self):
         objects = render({"tier": EVERYTHING["tier"]})
         pod = pod_of(objects, "StatefulSet", "hw-broker")
         (container,) = pod["containers"]
-        self.assertLessEqual({"--tier-bucket=s3://records/prod", "--tier-ca=/tier-ca/ca.crt"}, set(container["args"]))
-        self.assertEqual(container["envFrom"], [{"secretRef": {"name": "s3"}}])
-        self.assertEqual(
-            (container["volumeMounts"][-1]["mountPath"], pod["volumes"][-1]["secret"]["secretName"]),
-            ("/tier-ca", "s3-ca"),
+        assert {"--tier-bucket=s3://records/prod", "--tier-ca=/tier-ca/ca.crt"} <= set(container["args"])
+        assert container["envFrom"] == [{"secretRef": {"name": "s3"}}]
+        assert (container["volumeMounts"][-1]["mountPath"], pod["volumes"][-1]["secret"]["secretName"]) == (
+            "/tier-ca",
+            "s3-ca",
         )
         account = objects["ServiceAccount", pod["serviceAccountName"]]
-        self.assertEqual(account["metadata"]["annotations"], EVERYTHING["tier"]["serviceAccountAnnotations"])
-        self.assertNotIn("ClusterRole", [kind for kind, _ in objects])
-        self.assertEqual(objects["StatefulSet", "hw-controller"], RENDERED[0]["StatefulSet", "hw-controller"])
+        assert account["metadata"]["annotations"] == EVERYTHING["tier"]["serviceAccountAnnotations"]
+        assert "ClusterRole" not in [kind for kind, _ in objects]
+        assert objects["StatefulSet", "hw-controller"] == RENDERED[0]["StatefulSet", "hw-controller"]
 
     def test_the_platform_can_choose_the_user(self):
         rendered = json.dumps(list(render({"podUser": dict.fromkeys(["runAsUser", "runAsGroup", "fsGroup"])}).values()))
-        self.assertNotRegex(rendered, '"(runAsUser|runAsGroup|fsGroup)"')
+        assert not re.search('"(runAsUser|runAsGroup|fsGroup)"', rendered)
 
     def test_cert_manager_gets_all_names_of_the_brokers(self):
         objects = render(VARIANTS[2])
         certificate = objects["Certificate", "hw-broker"]["spec"]
-        self.assertEqual(certificate["uris"], [f"highwater://broker/{number}" for number in (1, 2, 3)])
-        self.assertEqual(certificate["ipAddresses"], ["127.0.0.1", "192.0.2.1"])
+        assert certificate["uris"] == [f"highwater://broker/{number}" for number in (1, 2, 3)]
+        assert certificate["ipAddresses"] == ["127.0.0.1", "192.0.2.1"]
         monitored = objects["ServiceMonitor", "hw-broker"]["spec"]["endpoints"][0]["tlsConfig"]["serverName"]
-        self.assertLessEqual({"hw.streams", "hw-broker-3.streams.svc", monitored}, set(certificate["dnsNames"]))
-        self.assertIn(("Issuer", certificate["issuerRef"]["name"]), objects)
-        self.assertEqual(
-            pod_of(objects, "StatefulSet", "hw-broker")["volumes"][0]["secret"]["secretName"], certificate["secretName"]
+        assert {"hw.streams", "hw-broker-3.streams.svc", monitored} <= set(certificate["dnsNames"])
+        assert ("Issuer", certificate["issuerRef"]["name"]) in objects
+        assert (
+            pod_of(objects, "StatefulSet", "hw-broker")["volumes"][0]["secret"]["secretName"]
+            == certificate["secretName"]
         )
 
     def test_alerts_link_to_the_runbooks_in_the_given_repository(self):
         objects = render({"monitoring": {"alerts": True, "repositoryUrl": "https://git.example.org/main/"}})
         for group in objects["PrometheusRule", "hw"]["spec"]["groups"]:
             for rule in group["rules"]:
-                self.assertRegex(rule["annotations"]["runbook_url"], "^https://git.example.org/main/docs/runbooks/")
+                assert re.search("^https://git.example.org/main/docs/runbooks/", rule["annotations"]["runbook_url"])
 
     def test_prometheus_gets_our_alerts_and_finds_each_pod_once(self):
         objects = render(EVERYTHING)
-        self.assertEqual(
-            objects["PrometheusRule", "hw"]["spec"], yaml.safe_load((ROOT / "deploy/prometheus/alerts.yml").read_text())
+        assert objects["PrometheusRule", "hw"]["spec"] == yaml.safe_load(
+            (ROOT / "deploy/prometheus/alerts.yml").read_text()
         )
         monitor = objects["ServiceMonitor", "hw-broker"]
-        self.assertEqual(monitor["metadata"]["labels"]["release"], "prometheus")
+        assert monitor["metadata"]["labels"]["release"] == "prometheus"
         labels = monitor["spec"]["selector"]["matchLabels"].items()
         services = [
             found
             for (kind, _), found in objects.items()
             if kind == "Service" and labels <= found["metadata"]["labels"].items()
         ]
-        self.assertEqual(
-            [port["name"] for service in services for port in service["spec"]["ports"]].count("metrics"), 1
-        )
-
-
-if __name__ == "__main__":
-    unittest.main()
+        assert [port["name"] for service in services for port in service["spec"]["ports"]].count("metrics") == 1

@@ -28,7 +28,7 @@ if [ -z "${KUBE_TOOLS:-}" ]; then
   # The nodes would not see tools in a target directory below /run or /var.
   case $KUBE_TOOLS in /run/* | /var/*) cp -a "$KUBE_TOOLS" "$work/tools"; KUBE_TOOLS=$work/tools ;; esac
 fi
-../python/run.sh lint.py
+../python/pytest.sh "$HIGHWATER" lint.py
 
 [ "$(id -u)" -eq 0 ] || skip "the installation needs root"
 [ -w /sys/fs/cgroup/memory ] || skip "the installation needs cgroup v1"

@@ -10,8 +10,6 @@ import sys
 import traceback
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "conformance"))
-
 import cloud_disks
 import disks
 import distance

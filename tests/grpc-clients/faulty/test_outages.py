@@ -1,47 +1,16 @@
-"""gRPC clients of a cluster in which a broker shuts down or is killed. grpc_client.py runs these checks."""
-
-import contextlib
-import os
-import signal
+"""gRPC clients of a cluster in which a broker shuts down or is killed."""
 
 from grpc import StatusCode
 
-from calls import Member, connect, error_of, fails_with, failure_of, publish_request, values_of
-from cluster import SOON_S, Cluster, until
-from work import create_queue, join_queue
+from calls import Member, connect, error_of, fails_with, failure_of, publish_request, suspended, values_of
+from cluster import SOON_S, until
+from workers import create_queue, join_queue
 
 VICTIM, SURVIVOR, THIRD = 1, 2, 3
 LED_BY_VICTIM, LED_BY_SURVIVOR = [[VICTIM, SURVIVOR, THIRD]], [[SURVIVOR, THIRD, VICTIM]]
 
 
-def create_cluster(binary, directory):
-    """Returns a cluster in which leadership moves only if a broker exits, and not if it is slow or suspended."""
-    settings = [
-        "controller.auto_balance=false",
-        "controller.preferred_leader_interval_ms=0",
-        "controller.session_timeout_ms=60000",
-        "broker.replica_lag_time_max_ms=60000",
-        "broker.sync_time_max_ms=60000",
-        "broker.shutdown_timeout_ms=60000",
-        "broker.group_session_timeout_ms=120000",
-        "broker.group_heartbeat_interval_ms=200",
-        "broker.offsets_topic_partitions=3",
-        "broker.transaction_topic_partitions=3",
-    ]
-    return Cluster(binary, directory, settings=settings)
-
-
-@contextlib.contextmanager
-def suspended(node):
-    node.process.send_signal(signal.SIGSTOP)
-    try:
-        os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
-        yield
-    finally:
-        node.process.send_signal(signal.SIGCONT)
-
-
-def check_graceful_shutdown(cluster):
+def test_graceful_shutdown(cluster):
     """The broker ends every kind of stream, rejects new calls, and responds to the requests that it has accepted."""
     broker = cluster.brokers[VICTIM]
     client = connect(broker.kafka)
@@ -157,7 +126,7 @@ def only_acks_all_waits_for_the_commit(cluster, survivor, name):
     assert committed.result().results[0].HasField("offset")
 
 
-def check_killed_broker(cluster):
+def test_killed_broker(cluster):
     """Each scenario runs up to its `yield` before the broker gets SIGKILL. No session times out during the test."""
     victim, survivor = (connect(cluster.brokers[number].kafka) for number in (VICTIM, SURVIVOR))
     scenarios = [

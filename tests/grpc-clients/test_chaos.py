@@ -5,8 +5,8 @@ import itertools
 import threading
 import time
 
+from calls import suspended
 from cluster import Cluster, until
-from failures import suspended
 from generated import highwater_client
 from links import Link, spawn
 
@@ -86,8 +86,8 @@ def cut(*links):
         link.is_up.set()
 
 
-def check_python_client_under_faults(binary, directory):
-    with Cluster(binary, directory) as cluster:
+def test_python_client_under_faults(binary, tmp_path):
+    with Cluster(binary, tmp_path / "data") as cluster:
         brokers, links = {}, {}
         for broker in cluster.brokers.values():
             internal_port = broker.port + len(cluster.brokers)

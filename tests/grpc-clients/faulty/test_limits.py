@@ -1,14 +1,24 @@
-"""The limits of one broker, most of them with small settings. grpc_client.py runs these checks."""
+"""The limits of one broker, most of them with small settings."""
 
 import contextlib
 
 from grpc import StatusCode
 
-from calls import Member, connect, error_of, fails_with, failure_of, from_other_host, publish_request, retry, values_of
+from calls import (
+    Member,
+    connect,
+    error_of,
+    fails_with,
+    failure_of,
+    from_other_host,
+    publish_request,
+    retry,
+    suspended,
+    values_of,
+)
 from cluster import SOON_S, until
-from failures import suspended
 from generated import records_pb2
-from work import Worker, create_queue, join_queue
+from workers import Worker, create_queue, join_queue
 
 # The broker with small limits, and the broker that is suspended to keep requests pending.
 LIMITED, SLOW = 3, 2
@@ -17,7 +27,6 @@ FREE, BLOCKED = 0, 1
 MIB = 1 << 20
 SLOTS, SLOTS_OF_ONE_CLIENT = 8, 6
 RECORDS_MAX, STREAM_REQUESTS_MAX, WORK_RECORDS_MAX = 20, 4, 2
-STREAMS_PER_CONNECTION = 256
 
 
 def configure(cluster):
@@ -64,23 +73,7 @@ def assert_too_large(call):
     assert failure.code() == StatusCode.OUT_OF_RANGE and error_of(failure) is None, failure
 
 
-def check_one_address_gets_three_quarters_of_the_streams(cluster):
-    client = limited_client(cluster, "streams")
-    streams = [retry(lambda: client.follow("streams")) for _ in range(SLOTS_OF_ONE_CLIENT)]
-    same_host = connect(cluster.brokers[LIMITED].kafka)
-    assert_throttled(lambda: same_host.follow("streams"))
-    assert_throttled(lambda: same_host.publish_stream(publish_request("streams", b"throttled")))
-    assert_throttled(Member(same_host, 1, "streams", ["streams"]).next)
-    assert_throttled(lambda: next(join_queue(same_host, "streams").call))
-    client.publish("streams", b"unary")
-    with from_other_host(cluster.brokers[LIMITED]) as proxy:
-        assert values_of(connect(proxy).read("streams")) == [b"unary"]
-    for stream in streams:
-        stream.cancel()
-    retry(lambda: client.read("streams"))
-
-
-def check_one_address_gets_three_quarters_of_the_calls(cluster):
+def test_one_address_gets_three_quarters_of_the_calls(cluster):
     request = publish_request("calls", b"admitted", partition=FREE)
     request.records.add(partition=BLOCKED)
     with blocked_topic(cluster, "calls") as client:
@@ -93,7 +86,7 @@ def check_one_address_gets_three_quarters_of_the_calls(cluster):
     assert client.first_values("calls", len(calls) + 1)[-1] == b"later"
 
 
-def check_request_sizes(cluster):
+def test_request_sizes(cluster):
     client = limited_client(cluster, "sizes")
 
     def with_headers(count):
@@ -115,7 +108,7 @@ def check_request_sizes(cluster):
     assert_too_large(lambda: next(Worker(client, 1, "x" * MIB).call))
 
 
-def check_response_sizes(cluster):
+def test_response_sizes(cluster):
     client = limited_client(cluster, "responses")
     sizes = [1000] * 9 + [10_000] + [1000] * 9
     client.publish("responses", *map(bytes, sizes))
@@ -124,7 +117,7 @@ def check_response_sizes(cluster):
     assert sum(found, []) == sizes and all(sum(part) <= 4096 or part == [10_000] for part in found), found
 
 
-def check_stream_with_many_pending_requests_is_not_read(cluster):
+def test_stream_with_many_pending_requests_is_not_read(cluster):
     streamed = 5 * STREAM_REQUESTS_MAX
     requests = [publish_request("window", b"", partition=BLOCKED)] + [publish_request("window", b"streamed")] * streamed
     with blocked_topic(cluster, "window") as client:
@@ -136,7 +129,7 @@ def check_stream_with_many_pending_requests_is_not_read(cluster):
     assert [response.HasField("error") for response in stream] == [False] * len(requests)
 
 
-def check_full_buffer_delays_only_its_level_of_acks(cluster):
+def test_full_buffer_delays_only_its_level_of_acks(cluster):
     filling = [{"partition": BLOCKED, "value": bytes(MIB // 2)}] * 6
     records = [{"partition": FREE, "value": b"first"}, *filling, {"partition": FREE, "value": b"delayed"}]
     with blocked_topic(cluster, "buffer") as client:
@@ -149,7 +142,7 @@ def check_full_buffer_delays_only_its_level_of_acks(cluster):
     assert client.first_values("buffer", 3) == [b"first", b"overtakes", b"delayed"]
 
 
-def check_one_address_gets_three_quarters_of_the_buffer(cluster):
+def test_one_address_gets_three_quarters_of_the_buffer(cluster):
     records = [{"partition": FREE, "value": b"admitted"}, {"partition": BLOCKED, "value": bytes(MIB * 6 // 10)}]
     requests = [records_pb2.PublishRequest(topic="share", records=records)] * 4
     with blocked_topic(cluster, "share") as client:
@@ -161,7 +154,7 @@ def check_one_address_gets_three_quarters_of_the_buffer(cluster):
     assert [response.HasField("error") for response in stream] == [False] * len(requests)
 
 
-def check_cancelled_calls_keep_their_share_of_the_buffer(cluster):
+def test_cancelled_calls_keep_their_share_of_the_buffer(cluster):
     records = [{"partition": FREE, "value": b"admitted"}, {"partition": BLOCKED, "value": bytes(MIB * 6 // 10)}]
     request = records_pb2.PublishRequest(topic="cancelled", records=records)
     with blocked_topic(cluster, "cancelled") as client:
@@ -173,19 +166,7 @@ def check_cancelled_calls_keep_their_share_of_the_buffer(cluster):
             assert response.results[0].offset <= 2, response
 
 
-def check_only_an_idle_publisher_is_evicted(cluster):
-    client = limited_client(cluster, "publishers", [[SLOW]])
-    requests = [publish_request("publishers", b"", publisher_id=name, sequence=1) for name in ("one", "two")]
-    with suspended(cluster.brokers[SLOW]):
-        calls = [client.Publish.future(request, timeout=SOON_S) for request in requests]
-        assert_throttled(until("a rejection", lambda: [call for call in calls if call.done()])[0].result)
-    until("both responses", lambda: all(call.done() for call in calls))
-    # The publishers evict each other, and the cluster still knows their numbers.
-    responses = [retry(lambda: client.Publish(request, timeout=SOON_S)) for request in requests * 2]
-    assert all(response.is_duplicate for response in responses[2:]), responses
-
-
-def check_worker_holds_a_limited_number_of_records(cluster):
+def test_worker_holds_a_limited_number_of_records(cluster):
     client = connect(cluster.brokers[LIMITED].kafka)
     create_queue(client, "greedy", [b"1", b"2", b"3", b"4"])
     greedy = join_queue(client, "greedy", credit=100)
@@ -198,7 +179,7 @@ def check_worker_holds_a_limited_number_of_records(cluster):
     other.leave()
 
 
-def check_abandoned_records_stop_counting_for_a_worker(cluster):
+def test_abandoned_records_stop_counting_for_a_worker(cluster):
     client = connect(cluster.brokers[LIMITED].kafka)
     create_queue(client, "abandoned", [b"1", b"2"], lock_ms=1000)
     worker = join_queue(client, "abandoned", credit=100)
@@ -207,31 +188,30 @@ def check_abandoned_records_stop_counting_for_a_worker(cluster):
     worker.leave()
 
 
-def check_call_waits_on_a_full_connection(client, address):
-    """Needs a broker with the default limits."""
-    client.create_topic("silent")
-    client.create_topic("waiting")
-    full = connect(address)
-    streams = [full.follow("silent") for _ in range(STREAMS_PER_CONNECTION)]
-    call = full.Publish.future(publish_request("waiting", b"delayed"), timeout=SOON_S)
-    for _ in range(3):
-        client.publish("waiting", b"overtakes")
-    streams[0].cancel()
-    assert call.result().results[0].offset == 3
-    full.channel.close()
+def test_only_an_idle_publisher_is_evicted(cluster):
+    client = limited_client(cluster, "publishers", [[SLOW]])
+    requests = [publish_request("publishers", b"", publisher_id=name, sequence=1) for name in ("one", "two")]
+    with suspended(cluster.brokers[SLOW]):
+        calls = [client.Publish.future(request, timeout=SOON_S) for request in requests]
+        assert_throttled(until("a rejection", lambda: [call for call in calls if call.done()])[0].result)
+    until("both responses", lambda: all(call.done() for call in calls))
+    # The publishers evict each other, and the cluster still knows their numbers.
+    responses = [retry(lambda: client.Publish(request, timeout=SOON_S)) for request in requests * 2]
+    assert all(response.is_duplicate for response in responses[2:]), responses
 
 
-CHECKS = (
-    check_one_address_gets_three_quarters_of_the_calls,
-    check_request_sizes,
-    check_response_sizes,
-    check_stream_with_many_pending_requests_is_not_read,
-    check_full_buffer_delays_only_its_level_of_acks,
-    check_one_address_gets_three_quarters_of_the_buffer,
-    check_cancelled_calls_keep_their_share_of_the_buffer,
-    check_worker_holds_a_limited_number_of_records,
-    check_abandoned_records_stop_counting_for_a_worker,
-    check_only_an_idle_publisher_is_evicted,
-    # This check is the last one, because the broker frees the slots of its cancelled streams asynchronously.
-    check_one_address_gets_three_quarters_of_the_streams,
-)
+# This test is the last one, because the broker frees the slots of its cancelled streams asynchronously.
+def test_one_address_gets_three_quarters_of_the_streams(cluster):
+    client = limited_client(cluster, "streams")
+    streams = [retry(lambda: client.follow("streams")) for _ in range(SLOTS_OF_ONE_CLIENT)]
+    same_host = connect(cluster.brokers[LIMITED].kafka)
+    assert_throttled(lambda: same_host.follow("streams"))
+    assert_throttled(lambda: same_host.publish_stream(publish_request("streams", b"throttled")))
+    assert_throttled(Member(same_host, 1, "streams", ["streams"]).next)
+    assert_throttled(lambda: next(join_queue(same_host, "streams").call))
+    client.publish("streams", b"unary")
+    with from_other_host(cluster.brokers[LIMITED]) as proxy:
+        assert values_of(connect(proxy).read("streams")) == [b"unary"]
+    for stream in streams:
+        stream.cancel()
+    retry(lambda: client.read("streams"))

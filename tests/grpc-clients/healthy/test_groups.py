@@ -1,4 +1,4 @@
-"""Commits, stall reports and errors of Subscribe. grpc_client.py runs these checks."""
+"""Commits, stall reports and errors of Subscribe."""
 
 from grpc import StatusCode
 
@@ -11,7 +11,7 @@ def offset_after(record):
     return copied | {"offset": record.offset + 1}
 
 
-def check_commit_by_offsets_stores_the_leader_epoch(client):
+def test_commit_by_offsets_stores_the_leader_epoch(client):
     client.create_topic("named")
     client.publish("named", b"one", b"two")
     first, second = client.read("named")
@@ -39,7 +39,7 @@ def check_commit_by_offsets_stores_the_leader_epoch(client):
     fails_with(Member(client, 1, "named", ["named"]).next_record, StatusCode.OUT_OF_RANGE, "ERROR_CODE_LOG_TRUNCATED")
 
 
-def check_duplicate_instance_id_is_reported_as_a_stall(client):
+def test_duplicate_instance_id_is_reported_as_a_stall(client):
     client.create_topic("twins")
     join = {"credit": 1, "group_id": "twins", "topics": ["twins"], "instance_id": "twin"}
     owner = Member(client, **join)
@@ -55,7 +55,7 @@ def check_duplicate_instance_id_is_reported_as_a_stall(client):
     duplicate.leave()
 
 
-def check_deleted_offsets_are_reported_before_the_next_records(client):
+def test_deleted_offsets_are_reported_before_the_next_records(client):
     client.create_topic("trimmed")
     client.publish("trimmed", *[b"%d" % number for number in range(10)])
     first = Member(client, 1, "trimmed", ["trimmed"])
@@ -73,14 +73,6 @@ def check_deleted_offsets_are_reported_before_the_next_records(client):
     second.leave()
 
 
-def check_invalid_pattern_ends_the_stream(client):
+def test_invalid_pattern_ends_the_stream(client):
     member = Member(client, 1, "patterns", [], topic_pattern="(")
     fails_with(member.next, StatusCode.INVALID_ARGUMENT, "ERROR_CODE_INVALID_REGULAR_EXPRESSION")
-
-
-CHECKS = (
-    check_commit_by_offsets_stores_the_leader_epoch,
-    check_duplicate_instance_id_is_reported_as_a_stall,
-    check_deleted_offsets_are_reported_before_the_next_records,
-    check_invalid_pattern_ends_the_stream,
-)

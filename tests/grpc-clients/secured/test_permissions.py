@@ -1,4 +1,4 @@
-"""ACLs, quotas and sessions of gRPC clients, at the server of logins.py. grpc_client.py runs these checks."""
+"""ACLs, quotas and sessions of gRPC clients."""
 
 import re
 import shlex
@@ -8,7 +8,8 @@ from grpc import StatusCode
 from calls import OTHER_HOST, Client, Member, fails_with, failure_of, from_other_host, publish_request, retry, values_of
 from cluster import until
 from generated import common_pb2
-from logins import PASSWORD, basic, bearer
+
+from .server import PASSWORD, basic, bearer
 
 DENIED = StatusCode.PERMISSION_DENIED, "ERROR_CODE_TOPIC_NOT_AUTHORIZED"
 
@@ -30,7 +31,7 @@ def create_topic(server, name):
     return admin
 
 
-def check_denial_names_the_command_that_grants_the_permission(server):
+def test_denial_names_the_command_that_grants_the_permission(server):
     create_topic(server, "granted")
     client = client_of(server, "bob")
     error = fails_with(lambda: client.publish("granted", b""), *DENIED)
@@ -38,18 +39,7 @@ def check_denial_names_the_command_that_grants_the_permission(server):
     retry(lambda: client.publish("granted", b""), common_pb2.ERROR_CODE_TOPIC_NOT_AUTHORIZED)
 
 
-def check_automatic_creation_needs_the_permission_of_the_client(server):
-    allow(server, "writer", "write", "--topic", "automatic")
-    allow(server, "creator", "write,create", "--topic", "automatic")
-    server.administer("cluster", "config", "set", "auto.create.topics.enable=true")
-    fails_with(
-        lambda: client_of(server, "writer").publish("automatic", b""), StatusCode.NOT_FOUND, "ERROR_CODE_UNKNOWN_TOPIC"
-    )
-    client_of(server, "creator").publish("automatic", b"")
-    server.administer("cluster", "config", "unset", "auto.create.topics.enable")
-
-
-def check_acl_applies_to_the_address_of_the_client(server):
+def test_acl_applies_to_the_address_of_the_client(server):
     allow(server, "remote", "all", "--topic", "hosts", "--group", "hosts", "--host", OTHER_HOST)
     create_topic(server, "hosts")
     fails_with(lambda: client_of(server, "remote").publish("hosts", b"local"), *DENIED)
@@ -61,7 +51,7 @@ def check_acl_applies_to_the_address_of_the_client(server):
         member.leave()
 
 
-def check_pattern_matches_only_topics_that_the_client_may_describe(server):
+def test_pattern_matches_only_topics_that_the_client_may_describe(server):
     allow(server, "matcher", "read", "--topic", "logs.visible", "--group", "logs")
     create_topic(server, "logs.hidden").publish("logs.hidden", b"hidden")
     create_topic(server, "logs.visible").publish("logs.visible", b"visible")
@@ -70,7 +60,7 @@ def check_pattern_matches_only_topics_that_the_client_may_describe(server):
     member.leave()
 
 
-def check_users_have_separate_publishers_and_need_only_write(server):
+def test_users_have_separate_publishers_and_need_only_write(server):
     users = "ann", "cem"
     for user in users:
         allow(server, user, "write", "--topic", "shared")
@@ -84,7 +74,18 @@ def check_users_have_separate_publishers_and_need_only_write(server):
     )
 
 
-def check_streams_end_with_their_session(server):
+def test_automatic_creation_needs_the_permission_of_the_client(server):
+    allow(server, "writer", "write", "--topic", "automatic")
+    allow(server, "creator", "write,create", "--topic", "automatic")
+    server.administer("cluster", "config", "set", "auto.create.topics.enable=true")
+    fails_with(
+        lambda: client_of(server, "writer").publish("automatic", b""), StatusCode.NOT_FOUND, "ERROR_CODE_UNKNOWN_TOPIC"
+    )
+    client_of(server, "creator").publish("automatic", b"")
+    server.administer("cluster", "config", "unset", "auto.create.topics.enable")
+
+
+def test_streams_end_with_their_session(server):
     server.administer("user", "create", "leaver", stdin=PASSWORD)
     allow(server, "leaver", "read,write", "--topic", "session")
     admin = create_topic(server, "session")
@@ -99,7 +100,7 @@ def check_streams_end_with_their_session(server):
     assert values_of(admin.read("session")) == [b"during", b"last"]
 
 
-def check_throttled_publish_says_when_to_retry(server):
+def test_throttled_publish_says_when_to_retry(server):
     allow(server, "heavy", "write", "--topic", "metered")
     server.administer("quota", "set", "--for-user", "heavy", "producer_byte_rate=100")
     admin, client = create_topic(server, "metered"), client_of(server, "heavy")
@@ -107,14 +108,3 @@ def check_throttled_publish_says_when_to_retry(server):
     error = fails_with(lambda: client.publish("metered", b""), StatusCode.RESOURCE_EXHAUSTED, "ERROR_CODE_THROTTLED")
     assert re.search(r"try again in [1-9]\d* ms", error.message), error
     assert admin.publish("metered", b"").results[0].offset == 1
-
-
-CHECKS = (
-    check_denial_names_the_command_that_grants_the_permission,
-    check_acl_applies_to_the_address_of_the_client,
-    check_pattern_matches_only_topics_that_the_client_may_describe,
-    check_users_have_separate_publishers_and_need_only_write,
-    check_automatic_creation_needs_the_permission_of_the_client,
-    check_streams_end_with_their_session,
-    check_throttled_publish_says_when_to_retry,
-)

@@ -1,33 +1,17 @@
 """A gRPC client in another language, which has only the .proto files, against a real cluster.
 
-Starts `highwater cluster up`, creates stubs from /proto in a temporary directory, and checks what
-docs/guides/grpc-clients.md promises. Usage: run.sh path/to/highwater
+These tests check what docs/guides/grpc-clients.md promises.
 """
-
-import sys
-import tempfile
-import time
-from pathlib import Path
 
 import grpc
 from google.protobuf import descriptor_pool, message_factory
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-import chaos
-import failures
-import groups
-import limits
-import logins
-import permissions
-import python_client
-import transactions
-import work
 from calls import (
     Client,
     Member,
     connect,
-    create_topic,
     fails_with,
     failure_of,
     next_records,
@@ -35,10 +19,10 @@ from calls import (
     retry,
     values_of,
 )
-from cluster import SOON_S, SupervisedCluster
+from cluster import SOON_S
 from generated import admin_pb2, admin_pb2_grpc, common_pb2, data_pb2, records_pb2
 
-STARTED = time.monotonic()
+STREAMS_PER_CONNECTION = 256
 # Keys with their murmur2 hashes, from Kafka's own UtilsTest.
 KNOWN_HASHES = {
     b"21": -973932308,
@@ -49,7 +33,7 @@ KNOWN_HASHES = {
 }
 
 
-def check_by_reflection(address):
+def test_publish_by_reflection(address):
     """Publishes without generated code and .proto files, with server reflection only."""
     channel = grpc.insecure_channel(address)
     database = ProtoReflectionDescriptorDatabase(channel)
@@ -76,7 +60,7 @@ def check_by_reflection(address):
     assert health.status == health_pb2.HealthCheckResponse.SERVING, health
 
 
-def check_publish(stubs):
+def test_publish(stubs):
     keys = [*KNOWN_HASHES, None]
     records = [records_pb2.PublishRecord(key=key, value=b"v") for key in keys]
     # A key must go to the same partition through every broker, whichever leads.
@@ -109,7 +93,7 @@ def check_publish(stubs):
     assert len(full.results) == 100_000 and all(result.HasField("offset") for result in full.results)
 
 
-def check_rejected_records(stub):
+def test_rejected_records(client):
     """An invalid record fails alone. Other records of the same request are stored."""
 
     def requests():
@@ -121,7 +105,7 @@ def check_rejected_records(stub):
             ]
             yield records_pb2.PublishRequest(topic="compacted", records=records, correlation_id=number)
 
-    for response in stub.PublishStream(requests(), timeout=30):
+    for response in client.PublishStream(requests(), timeout=30):
         sound, other = response.results
         assert sound.HasField("offset"), response
         assert other.HasField("error") == (response.correlation_id % 10 == 3), response
@@ -129,7 +113,7 @@ def check_rejected_records(stub):
             assert other.error.code == common_pb2.ERROR_CODE_INVALID_RECORD and not other.error.retriable, response
 
 
-def check_timestamp_out_of_range_fails_alone(client):
+def test_timestamp_out_of_range_fails_alone(client):
     client.create_topic("timely", message_timestamp_before_max_ms=3_600_000)
     request = publish_request("timely", b"before", b"ancient", b"after")
     request.records[1].timestamp_ms = 1
@@ -138,7 +122,7 @@ def check_timestamp_out_of_range_fails_alone(client):
     assert values_of(client.read("timely")) == [b"before", b"after"]
 
 
-def check_gzip_is_accepted_and_counts_after_decompression(address):
+def test_gzip_is_accepted_and_counts_after_decompression(address):
     client = Client(grpc.insecure_channel(address, compression=grpc.Compression.Gzip))
     client.create_topic("zipped")
     client.publish("zipped", bytes(10_000))
@@ -147,7 +131,9 @@ def check_gzip_is_accepted_and_counts_after_decompression(address):
     assert failure.code() == grpc.StatusCode.RESOURCE_EXHAUSTED, failure
 
 
-def check_publish_stream(stub):
+def test_publish_stream(stubs):
+    stub = stubs[1]
+
     def requests():
         for number in range(200):
             topic = "absent" if number == 100 else "streamed"
@@ -170,7 +156,7 @@ def check_publish_stream(stub):
     assert [int(record.value) for record in read] == [number for number in range(200) if number != 100]
 
 
-def check_publisher(stubs):
+def test_publisher(stubs):
     def request(sequence, **of):
         record = records_pb2.PublishRecord(key=b"one", value=str(sequence).encode())
         return records_pb2.PublishRequest(
@@ -212,7 +198,7 @@ def check_publisher(stubs):
     assert [int(record.value) for record in read] == [sequence for sequence in range(1, 8) for _ in range(3)], read
 
 
-def check_read(stubs):
+def test_read(stubs):
     stub = stubs[0]
 
     def read(through=stub, **of):
@@ -274,7 +260,7 @@ def check_read(stubs):
     following.cancel()
 
 
-def check_slow_read_ends_where_the_log_ended_at_its_start(client, address):
+def test_slow_read_ends_where_the_log_ended_at_its_start(client, address):
     client.create_topic("backlog")
     values = [bytes([number]) * 200_000 for number in range(40)]
     client.publish("backlog", *values)
@@ -286,7 +272,7 @@ def check_slow_read_ends_where_the_log_ended_at_its_start(client, address):
     assert [record.value for response in (first, *call) for record in response.records] == values
 
 
-def check_added_partition_is_read_unless_partitions_are_named(client):
+def test_added_partition_is_read_unless_partitions_are_named(client):
     client.create_topic("growing")
     whole, named = client.follow("growing"), client.follow("growing", partitions=[{"partition": 0}])
     admin_pb2_grpc.AdminStub(client.channel).AlterTopic(
@@ -300,7 +286,7 @@ def check_added_partition_is_read_unless_partitions_are_named(client):
     named.cancel()
 
 
-def check_subscribe(stubs):
+def test_subscribe(stubs):
     """Two streams share a group. One is cancelled, and the other continues from the committed offsets."""
     records = [
         records_pb2.PublishRecord(partition=partition, value=f"{partition}-{number}".encode())
@@ -341,7 +327,7 @@ def check_subscribe(stubs):
     three.call.cancel()
 
 
-def check_static_member(stubs):
+def test_static_member(stubs):
     """A stream waits while another one has its instance id, and then takes over from the committed start."""
     static = {"credit": 10, "group_id": "static", "instance_id": "a", "offset_reset": records_pb2.OFFSET_RESET_LATEST}
     one = Member(stubs[0], **static)
@@ -356,79 +342,15 @@ def check_static_member(stubs):
     two.call.cancel()
 
 
-def run(check, *arguments):
-    check(*arguments)
-    name = check.__name__.removeprefix("check_").replace("_", " ")
-    print(f"{time.monotonic() - STARTED:5.1f} s: {name}: passed", flush=True)
-
-
-def check_healthy_cluster(binary, directory):
-    with SupervisedCluster(binary, directory, settings=["broker.group_heartbeat_interval_ms=200"]) as cluster:
-        addresses = cluster.bootstrap.split(",")
-        clients = [connect(address) for address in addresses]
-        client = clients[0]
-        for topic, partitions in (
-            ("plain", 1),
-            ("keyed", 6),
-            ("streamed", 3),
-            ("numbered", 1),
-            ("read", 1),
-            ("grouped", 4),
-            ("jobs", 1),
-        ):
-            create_topic(client.channel, topic, partitions)
-        create_topic(client.channel, "compacted", 1, cleanup_policy="compact")
-        run(check_by_reflection, addresses[0])
-        run(check_publish, clients)
-        run(check_rejected_records, client)
-        run(check_timestamp_out_of_range_fails_alone, client)
-        run(check_gzip_is_accepted_and_counts_after_decompression, addresses[0])
-        run(check_publish_stream, clients[1])
-        run(check_publisher, clients)
-        run(check_read, clients)
-        run(check_slow_read_ends_where_the_log_ended_at_its_start, client, addresses[0])
-        run(check_added_partition_is_read_unless_partitions_are_named, client)
-        run(check_subscribe, clients)
-        run(check_static_member, clients)
-        run(work.check_work, client.channel, clients)
-        for check in (*groups.CHECKS, *work.CHECKS):
-            run(check, client)
-        for check in transactions.CHECKS:
-            run(check, client, addresses)
-        for check in python_client.CHECKS:
-            run(check, cluster)
-        run(limits.check_call_waits_on_a_full_connection, client, addresses[0])
-
-
-def check_faulty_cluster(binary, directory):
-    with failures.create_cluster(binary, directory) as cluster:
-        limits.configure(cluster)
-        cluster.start()
-        for check in (*limits.CHECKS, failures.check_graceful_shutdown, failures.check_killed_broker):
-            run(check, cluster)
-
-
-def check_secured_server(binary, directory):
-    with logins.Secured(binary, directory) as server:
-        for check in (
-            logins.check_right_logins,
-            logins.check_wrong_logins,
-            python_client.check_logins,
-            *permissions.CHECKS,
-        ):
-            run(check, server)
-
-
-def main():
-    for check in (
-        check_healthy_cluster,
-        check_faulty_cluster,
-        check_secured_server,
-        chaos.check_python_client_under_faults,
-    ):
-        with tempfile.TemporaryDirectory() as directory:
-            run(check, sys.argv[1], Path(directory, "data"))
-
-
-if __name__ == "__main__":
-    main()
+def test_call_waits_on_a_full_connection(client, address):
+    """Needs a broker with the default limits."""
+    client.create_topic("silent")
+    client.create_topic("waiting")
+    full = connect(address)
+    streams = [full.follow("silent") for _ in range(STREAMS_PER_CONNECTION)]
+    call = full.Publish.future(publish_request("waiting", b"delayed"), timeout=SOON_S)
+    for _ in range(3):
+        client.publish("waiting", b"overtakes")
+    streams[0].cancel()
+    assert call.result().results[0].offset == 3
+    full.channel.close()

@@ -1,20 +1,18 @@
-"""The Python client in a healthy cluster. grpc_client.py runs these checks."""
+"""The Python client in a healthy cluster."""
 
 import concurrent.futures
 import os
 import subprocess
 import sys
 import threading
-import unittest
 
 import grpc
 import pytest
 
-import logins
 from calls import connect
 from cluster import SOON_S, reserve_ports, until
 from generated import highwater_client, records_pb2
-from work import create_queue
+from workers import create_queue
 
 Client, HighwaterError, Message = highwater_client.Client, highwater_client.HighwaterError, highwater_client.Message
 
@@ -39,7 +37,7 @@ def take(subscription, count):
     return taken
 
 
-def check_records_are_read_as_they_were_published(cluster):
+def test_records_are_read_as_they_were_published(cluster):
     with client_with_topic(cluster, "python", 0) as client:
         client.create_topic("python")
         stored = client.publish("python", "ü", key=b"", headers=[("a", "1"), ("a", None)])
@@ -50,7 +48,7 @@ def check_records_are_read_as_they_were_published(cluster):
         assert list(client.read("python", start="latest")) == []
 
 
-def check_errors_are_raised_and_use_up_no_sequence(cluster):
+def test_errors_are_raised_and_use_up_no_sequence(cluster):
     client = client_with_topic(cluster, "errors", 1)
     for call, code in [
         (lambda: client.publish("absent", ""), "UNKNOWN_TOPIC"),
@@ -66,7 +64,7 @@ def check_errors_are_raised_and_use_up_no_sequence(cluster):
     assert numbers(client.read("errors")) == [0, 1]
 
 
-def check_publishers_with_one_name_lose_nothing(cluster):
+def test_publishers_with_one_name_lose_nothing(cluster):
     client = client_with_topic(cluster, "namesakes", 0)
     namesakes = [Client(cluster.bootstrap, publisher_id="shop") for _ in range(2)]
     values = [0, 1, 2, 3, 7, 7, 7, 7]
@@ -75,7 +73,7 @@ def check_publishers_with_one_name_lose_nothing(cluster):
     assert numbers(client.read("namesakes")) == values
 
 
-def check_only_processed_records_are_committed(cluster):
+def test_only_processed_records_are_committed(cluster):
     client = client_with_topic(cluster, "loops", 10)
     subscription = client.subscribe("loops", "loops")
     for record in subscription:
@@ -88,16 +86,17 @@ def check_only_processed_records_are_committed(cluster):
     assert [take(client.subscribe("loops", "loops"), 2) for _ in range(2)] == [[4, 5], [6, 7]]
 
 
-def check_deleted_offsets_are_logged(cluster):
+def test_deleted_offsets_are_logged(cluster, caplog):
     client = client_with_topic(cluster, "python-trimmed", 10)
     assert take(client.subscribe("python-trimmed", "python-trimmed"), 1) == [0]
     cluster.command("topic", "delete-records", "python-trimmed", "--partition", "0", "--before", "6", "--yes")
-    with unittest.TestCase().assertLogs("highwater_client", "WARNING") as logs:
-        assert take(client.subscribe("python-trimmed", "python-trimmed"), 1) == [6]
-    assert any("offsets 1 to 5 of python-trimmed-0 were deleted" in line for line in logs.output), logs.output
+    caplog.clear()
+    assert take(client.subscribe("python-trimmed", "python-trimmed"), 1) == [6]
+    warnings = [record.getMessage() for record in caplog.records if record.name == "highwater_client"]
+    assert any("offsets 1 to 5 of python-trimmed-0 were deleted" in line for line in warnings), warnings
 
 
-def check_slow_member_hands_over_its_backlog_without_a_repeat(cluster):
+def test_slow_member_hands_over_its_backlog_without_a_repeat(cluster):
     client = client_with_topic(cluster, "backlog-of-two", 2_000, partitions=2)
     processed, has_second_begun = [], threading.Event()
     subscriptions = [client.subscribe("slow", "backlog-of-two") for _ in range(2)]
@@ -121,7 +120,7 @@ def check_slow_member_hands_over_its_backlog_without_a_repeat(cluster):
     assert sorted(processed) == list(range(2_000))
 
 
-def check_member_whose_handler_hangs_loses_its_partition_and_joins_again(cluster):
+def test_member_whose_handler_hangs_loses_its_partition_and_joins_again(cluster):
     client = client_with_topic(cluster, "hanging", 3)
     hanging = iter(client.subscribe("hanging", "hanging", processing_timeout=0.5))
     next(hanging)
@@ -130,7 +129,7 @@ def check_member_whose_handler_hangs_loses_its_partition_and_joins_again(cluster
     assert next(hanging).value == b"3"
 
 
-def check_jobs_are_accepted_unless_they_fail(cluster):
+def test_jobs_are_accepted_unless_they_fail(cluster):
     create_queue(connect(cluster.bootstrap.split(",")[0]), "python-jobs", [b"0"])
     client = Client(cluster.bootstrap)
     worker = client.work("python-jobs", "python-jobs")
@@ -152,7 +151,7 @@ def check_jobs_are_accepted_unless_they_fail(cluster):
     assert seen == [(b"1", 1), (b"1", 2)]
 
 
-def check_headers_can_be_a_dict_and_are_never_cut_from_a_text(cluster):
+def test_headers_can_be_a_dict_and_are_never_cut_from_a_text(cluster):
     client = client_with_topic(cluster, "python-headers", 0)
     client.publish("python-headers", "", headers={"id": "4711"})
     with pytest.raises(TypeError, match="expected headers"):
@@ -160,7 +159,7 @@ def check_headers_can_be_a_dict_and_are_never_cut_from_a_text(cluster):
     assert [record.headers for record in client.read("python-headers")] == [[("id", b"4711")]]
 
 
-def check_release_of_a_job_that_the_loop_has_accepted_raises(cluster):
+def test_release_of_a_job_that_the_loop_has_accepted_raises(cluster):
     create_queue(connect(cluster.bootstrap.split(",")[0]), "python-pool", [b"0", b"1"])
     jobs = iter(Client(cluster.bootstrap).work("python-pool", "python-pool"))
     first, second = next(jobs), next(jobs)
@@ -173,7 +172,7 @@ def check_release_of_a_job_that_the_loop_has_accepted_raises(cluster):
     jobs.close()
 
 
-def check_job_that_has_lost_its_lock_can_not_be_accepted(cluster):
+def test_job_that_has_lost_its_lock_can_not_be_accepted(cluster):
     create_queue(connect(cluster.bootstrap.split(",")[0]), "python-slow", [b"0"], lock_ms=1_000)
     client = Client(cluster.bootstrap)
     slow, other = (iter(client.work("python-slow", "python-slow")) for _ in range(2))
@@ -202,7 +201,7 @@ for _ in range(10):
 """
 
 
-def check_forked_processes_lose_no_equal_records(cluster):
+def test_forked_processes_lose_no_equal_records(cluster):
     client = client_with_topic(cluster, "forks", 0)
     # This process has other gRPC calls in progress, which a fork would disturb.
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
@@ -213,36 +212,10 @@ def check_forked_processes_lose_no_equal_records(cluster):
     assert parent.last_sequence == 10
 
 
-def check_secrets_need_tls_unless_all_brokers_are_on_this_machine(_cluster):
+def test_secrets_need_tls_unless_all_brokers_are_on_this_machine():
     # A client connects with its first call, so nothing is sent here.
     for secret in {"user": "alice", "password": "secret"}, {"token": lambda: "a.b.c"}:
         with pytest.raises(ValueError, match="must not be sent to 192.0.2.1:9092 without encryption"):
             Client("127.0.0.1:9092,192.0.2.1:9092", **secret)
         Client("192.0.2.1:9092", tls=grpc.ssl_channel_credentials(), **secret).close()
         Client("localhost:9092,127.0.0.2:9092,[::1]:9092", **secret).close()
-
-
-def check_logins(server):
-    tls = grpc.ssl_channel_credentials((server.directory / "own/cluster-ca.pem").read_bytes())
-    client = Client(server.kafka, tls=tls, user="alice", password=logins.PASSWORD)
-    client.publish("orders", "from Python")
-    assert list(client.read("orders"))[-1].value == b"from Python"
-    with pytest.raises(HighwaterError, match="^AUTHENTICATION_FAILED"):
-        Client(server.kafka, tls=tls, token=lambda: "a.b.c").publish("orders", "")
-
-
-CHECKS = (
-    check_records_are_read_as_they_were_published,
-    check_errors_are_raised_and_use_up_no_sequence,
-    check_publishers_with_one_name_lose_nothing,
-    check_only_processed_records_are_committed,
-    check_deleted_offsets_are_logged,
-    check_slow_member_hands_over_its_backlog_without_a_repeat,
-    check_member_whose_handler_hangs_loses_its_partition_and_joins_again,
-    check_jobs_are_accepted_unless_they_fail,
-    check_headers_can_be_a_dict_and_are_never_cut_from_a_text,
-    check_release_of_a_job_that_the_loop_has_accepted_raises,
-    check_job_that_has_lost_its_lock_can_not_be_accepted,
-    check_forked_processes_lose_no_equal_records,
-    check_secrets_need_tls_unless_all_brokers_are_on_this_machine,
-)

@@ -1,4 +1,4 @@
-"""Readers of transactions, and the transactions of publishers with an id. grpc_client.py runs these checks."""
+"""Readers of transactions, and the transactions of publishers with an id."""
 
 from confluent_kafka import Producer
 from grpc import StatusCode
@@ -8,7 +8,7 @@ from cluster import SOON_S, until
 from generated import records_pb2
 
 
-def check_read_committed_waits_for_an_open_transaction(client, addresses):
+def test_read_committed_waits_for_an_open_transaction(client, addresses):
     client.create_topic("open")
     client.publish("open", b"before")
     # A gRPC client can't keep a transaction open.
@@ -39,7 +39,7 @@ def check_read_committed_waits_for_an_open_transaction(client, addresses):
     assert values_of(everything) == [b"before", b"aborted", b"behind", b"committed"]
 
 
-def check_numbered_request_is_stored_as_a_whole_or_not_at_all(client, _):
+def test_numbered_request_is_stored_as_a_whole_or_not_at_all(client):
     client.create_topic("atomic", max_message_bytes=2000)
 
     def publish(*values):
@@ -62,6 +62,3 @@ def check_numbered_request_is_stored_as_a_whole_or_not_at_all(client, _):
     fails_with(
         Member(client, 1, group, ["atomic"]).next, StatusCode.PERMISSION_DENIED, "ERROR_CODE_GROUP_NOT_AUTHORIZED"
     )
-
-
-CHECKS = (check_read_committed_waits_for_an_open_transaction, check_numbered_request_is_stored_as_a_whole_or_not_at_all)

@@ -1,90 +1,24 @@
-"""gRPC clients as workers of queues. grpc_client.py runs these checks."""
+"""gRPC clients as workers of queues."""
 
-import queue
 import time
 
 import grpc
 
-from calls import STREAM_S, Member, fails_with, retry
-from cluster import SOON_S
+from calls import Member, fails_with
 from generated import common_pb2, queue_pb2, queue_pb2_grpc, records_pb2
+from workers import Worker, create_queue, join_queue
 
 LOCK_S = 3
 
 
-class Worker:
-    """A stream of Work."""
-
-    def __init__(self, stub, credit, group_id="workers", topic="jobs"):
-        self.requests = queue.Queue()
-        self.deliveries, self.results = [], []
-        self.ask(join=records_pb2.WorkJoin(group_id=group_id, topics=[topic], credit=credit))
-        self.call = stub.Work(iter(self.requests.get, None), timeout=STREAM_S)
-
-    def ask(self, **request):
-        self.requests.put(records_pb2.WorkRequest(**request))
-
-    def take(self, items):
-        """Reads responses until `items`, which are the deliveries or the results, have one."""
-        while not items:
-            response = next(self.call)
-            self.deliveries.extend(response.deliveries)
-            self.results.extend(response.results)
-        return items.pop(0)
-
-    def expect(self, value, count):
-        delivery = self.take(self.deliveries)
-        assert (delivery.record.value, delivery.delivery_count) == (value, count), delivery
-        return delivery
-
-    def acknowledge(self, delivery, decision, **delay):
-        decision = records_pb2.WorkDecision.Value(f"WORK_DECISION_{decision}")
-        self.ask(
-            acknowledge=records_pb2.WorkAcknowledge(delivery_ids=[delivery.delivery_id], decision=decision, **delay)
-        )
-        result = self.take(self.results)
-        assert (result.delivery_id, result.decision) == (delivery.delivery_id, decision), result
-        return result
-
-    def decide(self, delivery, decision, **delay):
-        result = self.acknowledge(delivery, decision, **delay)
-        assert not result.HasField("error"), result
-
-    def leave(self):
-        self.ask(leave=records_pb2.WorkLeave())
-        list(self.call)
-
-
-def create_queue(client, name, values, partitions=1, ordering="none", lock_ms=3_600_000, configs=()):
-    """Creates a topic with these values, and a queue of the same name. By default, no lock expires during a test."""
-    configs = {"share.redelivery.backoff.ms": "0"} | dict(configs)
-    configs |= {
-        "share.ordering": ordering,
-        "share.record.lock.duration.ms": str(lock_ms),
-        "share.delivery.count.limit": "1000",
-    }
-    request = queue_pb2.AlterGroupConfigsRequest(group_id=name, set=configs)
-    retry(lambda: queue_pb2_grpc.QueuesStub(client.channel).AlterGroupConfigs(request, timeout=SOON_S))
-    # Metadata is applied in order, so a broker that knows the topic also knows the configs.
-    client.create_topic(name, partitions)
-    client.Publish(
-        records_pb2.PublishRequest(topic=name, records=[{"key": value, "value": value} for value in values]),
-        timeout=SOON_S,
-    )
-
-
-def join_queue(client, name, credit=1):
-    return Worker(client, credit, group_id=name, topic=name)
-
-
-def check_work(channel, stubs):
+def test_ordered_queue(client, stubs):
     configs = {
         "share.ordering": "key",
         "share.auto.offset.reset": "earliest",
         "share.record.lock.duration.ms": str(LOCK_S * 1000),
     }
     request = queue_pb2.AlterGroupConfigsRequest(group_id="workers", set=configs)
-    queue_pb2_grpc.QueuesStub(channel).AlterGroupConfigs(request, timeout=20)
+    queue_pb2_grpc.QueuesStub(client.channel).AlterGroupConfigs(request, timeout=20)
 
     def publish(value, headers=()):
         record = records_pb2.PublishRecord(key=b"k", value=value, headers=headers)
@@ -114,7 +48,7 @@ def check_work(channel, stubs):
     assert not any(response.ListFields() for response in two.call)
 
 
-def check_unordered_queue_releases_the_records_of_a_lost_worker(client):
+def test_unordered_queue_releases_the_records_of_a_lost_worker(client):
     create_queue(client, "unordered", [b"one", b"two"])
     cancelled = join_queue(client, "unordered")
     cancelled.expect(b"one", 1)
@@ -128,7 +62,7 @@ def check_unordered_queue_releases_the_records_of_a_lost_worker(client):
     last.leave()
 
 
-def check_records_of_a_leaving_worker_lose_no_delivery(client):
+def test_records_of_a_leaving_worker_lose_no_delivery(client):
     create_queue(client, "refunded", [b"%d" % number for number in range(8)])
     for number in range(8):
         worker = join_queue(client, "refunded", credit=10)
@@ -136,7 +70,7 @@ def check_records_of_a_leaving_worker_lose_no_delivery(client):
         worker.leave()
 
 
-def check_lock_expires_without_a_renewal(client):
+def test_lock_expires_without_a_renewal(client):
     create_queue(client, "expiring", [b"one"], lock_ms=1000)
     slow = join_queue(client, "expiring")
     expired = slow.take(slow.deliveries)
@@ -148,7 +82,7 @@ def check_lock_expires_without_a_renewal(client):
     other.leave()
 
 
-def check_hanging_worker_without_credit_gets_no_further_record(client):
+def test_hanging_worker_without_credit_gets_no_further_record(client):
     create_queue(client, "hung", [b"one"], lock_ms=1000)
     hanging = join_queue(client, "hung", credit=None)
     hanging.expect(b"one", 1)
@@ -160,7 +94,7 @@ def check_hanging_worker_without_credit_gets_no_further_record(client):
     other.leave()
 
 
-def check_rejected_record_becomes_a_dead_letter(client):
+def test_rejected_record_becomes_a_dead_letter(client):
     client.create_topic("dlq.rejecting", errors_deadletterqueue_group_enable="true")
     configs = {
         "errors.deadletterqueue.topic.name": "dlq.rejecting",
@@ -173,7 +107,7 @@ def check_rejected_record_becomes_a_dead_letter(client):
     worker.leave()
 
 
-def check_worker_of_a_consumer_group_is_rejected(client):
+def test_worker_of_a_consumer_group_is_rejected(client):
     client.create_topic("consumed")
     member = Member(client, 1, "consumed", ["consumed"])
     member.next_of("change")
@@ -181,13 +115,3 @@ def check_worker_of_a_consumer_group_is_rejected(client):
         lambda: list(join_queue(client, "consumed").call), grpc.StatusCode.NOT_FOUND, "ERROR_CODE_GROUP_ID_NOT_FOUND"
     )
     member.leave()
-
-
-CHECKS = (
-    check_unordered_queue_releases_the_records_of_a_lost_worker,
-    check_records_of_a_leaving_worker_lose_no_delivery,
-    check_lock_expires_without_a_renewal,
-    check_hanging_worker_without_credit_gets_no_further_record,
-    check_rejected_record_becomes_a_dead_letter,
-    check_worker_of_a_consumer_group_is_rejected,
-)

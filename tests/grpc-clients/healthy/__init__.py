@@ -1,0 +1,1 @@
+"""Tests that share a cluster with the default limits and without faults."""

@@ -1,0 +1,1 @@
+"""Tests that share one server with TLS, users and ACLs."""
