@@ -49,7 +49,7 @@ impl LedSharePartition {
     pub(super) async fn write_dead_letters(&self) -> ! {
         let mut pause = Backoff::with_half_jitter(RETRY_FIRST, RETRY_MAX);
         // The records that do not fit into a dead letter of `limit` bytes.
-        let (mut oversized, mut limit) = (BTreeSet::new(), None);
+        let (mut oversized, mut limit) = (BTreeSet::<Offset>::new(), None);
         loop {
             let current_limit = self.copy_bytes_max();
             if std::mem::replace(&mut limit, current_limit) != current_limit {
