@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import json
 import logging.handlers
 import signal
 import socket
@@ -411,25 +410,25 @@ def test_a_batch_that_times_out_while_replicas_are_missing_is_stored_once(cluste
     assert [record.value for record in client.consume(topic, {0: 0}, client.ends(topic, 0)[1])] == values(10)
 
 
-def test_acks_1_waits_for_a_follower_until_the_isr_is_too_small(cluster):
+def test_acks_1_is_rejected_while_the_isr_is_too_small(cluster):
     topic = "weak"
     cluster.command("topic", "create", topic, "-p", 1, "-r", 2)
     partition = cluster.describe(topic)["partitions"][0]
     [follower] = [cluster.brokers[id] for id in partition["replicas"] if id != partition["leader"]]
-    config = {"bootstrap.servers": cluster.brokers[partition["leader"]].kafka, "acks": 1}
+    config = {"bootstrap.servers": cluster.brokers[partition["leader"]].kafka, "acks": 1, "retries": 0}
     producer = confluent_kafka.Producer(config)
     errors = []
 
     def send():
         producer.produce(topic, b"value", on_delivery=lambda error, _: errors.append(error))
-        assert producer.flush(SOON_S) == 0 and not any(errors), errors
+        assert producer.flush(SOON_S) == 0
+        return errors.pop()
 
-    send()
-    follower.process.send_signal(signal.SIGSTOP)
+    assert send() is None
+    follower.stop()
     try:
-        send()
-        isr = cluster.command("topic", "describe", topic, "-o", "json", "--bootstrap", config["bootstrap.servers"])
-        assert json.loads(isr)["partitions"][0]["isr"] == [partition["leader"]]
+        until("the ISR shrinks", lambda: cluster.describe(topic)["partitions"][0]["isr"] == [partition["leader"]])
+        assert send().code() == confluent_kafka.KafkaError.NOT_ENOUGH_REPLICAS
     finally:
-        follower.process.send_signal(signal.SIGCONT)
+        follower.start()
     until("all brokers online", lambda: cluster.online() == set(cluster.brokers))

@@ -70,13 +70,6 @@ impl<W> AckQueue<W> {
         self.pending.insert(at, (offset, waiter));
     }
 
-    /// Moves the selected requests to `other`, where they wait for the same offsets.
-    pub fn move_to(&mut self, other: &mut Self, is_selected: impl Fn(&W) -> bool) {
-        for (offset, waiter) in std::mem::take(&mut self.pending) {
-            if is_selected(&waiter) { other.insert(offset, waiter) } else { self.pending.push_back((offset, waiter)) }
-        }
-    }
-
     /// Returns the highest offset that a request waits for.
     pub fn last_offset(&self) -> Option<Offset> {
         self.pending.back().map(|(offset, _)| *offset)

@@ -111,7 +111,7 @@ impl Pipeline {
         let bytes_wait = charge_bytes(&call, body_bytes);
         let acks = match request.acks {
             0 => Ok(Acks::None),
-            1 => Ok(Acks::AllIfAvailable),
+            1 => Ok(Acks::AllIfSync),
             -1 => Ok(Acks::All),
             _ => Err(ResponseError::InvalidRequiredAcks),
         };

@@ -27,10 +27,8 @@ pub enum Acks {
     /// The records are committed: every in-sync replica has them.
     All,
     /// Kafka's `acks=1`, which many clients send by default. Works like `All` if the topic has `durability=sync`. Works
-    /// like `Leader` otherwise, and once the controllers have confirmed an ISR below `min.insync.replicas`.
-    ///
-    /// A leader that is cut off gets no such confirmation, so it acknowledges nothing that its successor lacks.
-    AllIfAvailable,
+    /// like `Leader` otherwise.
+    AllIfSync,
 }
 
 /// The place of appended records in the log.
@@ -177,7 +175,6 @@ pub(crate) struct AckWaiter {
     pub slot: u32,
     /// The result if the records are acknowledged.
     pub produced: Produced,
-    pub acks: Acks,
 }
 
 impl AckWaiter {
@@ -197,9 +194,6 @@ impl AckWaiter {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
-    use futures::FutureExt as _;
     use highwater_types::ErrorCode;
 
     use super::*;
@@ -209,7 +203,7 @@ mod tests {
     async fn kafkas_acks_1_fails_at_a_leader_that_is_replaced_before_the_commit() {
         let mut test = TestReplicas::start().await;
         let tp = partition_of(test.create_topic(1, &[ME, 2, 3], &[]).await, 0);
-        let uncommitted = test.append(tp, Acks::AllIfAvailable, None, batch(&["a"]));
+        let uncommitted = test.append(tp, Acks::AllIfSync, None, batch(&["a"]));
         // Both records are on the leader's disk after this.
         test.append(tp, Acks::Leader, None, batch(&["b"])).await.unwrap();
         test.change(tp, |state| state.leadership = Some(broker(2)).into()).await;
@@ -218,26 +212,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn kafkas_acks_1_needs_only_the_leader_once_the_isr_is_too_small() {
+    async fn kafkas_acks_1_is_rejected_while_the_isr_is_too_small() {
         let mut test = TestReplicas::start().await;
         let tp = partition_of(test.create_topic(1, &[ME, 2, 3], &[("min.insync.replicas", "2")]).await, 0);
-        let mut all = pin!(test.append(tp, Acks::All, None, batch(&["a"])));
-        let mut waiting = pin!(test.append(tp, Acks::AllIfAvailable, None, batch(&["b"])));
-        test.append(tp, Acks::Leader, None, batch(&["c"])).await.unwrap();
-        test.change(tp, |state| state.isr = vec![broker(ME), broker(2)]).await;
-        assert!((&mut waiting).now_or_never().is_none());
         test.change(tp, |state| state.isr = vec![broker(ME)]).await;
-        assert_eq!(waiting.await.unwrap().base_offset, Offset::new(1));
-        let later = test.append(tp, Acks::AllIfAvailable, None, batch(&["d"]));
-        assert_eq!(later.await.unwrap().base_offset, Offset::new(3));
-        assert!((&mut all).now_or_never().is_none());
+        let rejected = test.append(tp, Acks::AllIfSync, None, batch(&["a"])).await;
+        assert_eq!(rejected.unwrap_err().code(), ErrorCode::NotEnoughReplicas);
     }
 
     #[tokio::test]
     async fn kafkas_acks_1_needs_only_the_leader_with_replicated_durability() {
         let mut test = TestReplicas::start().await;
         let tp = partition_of(test.create_topic(1, &[ME, 2, 3], &[("durability", "replicated")]).await, 0);
-        let produced = test.append(tp, Acks::AllIfAvailable, None, batch(&["a"])).await.unwrap();
+        let produced = test.append(tp, Acks::AllIfSync, None, batch(&["a"])).await.unwrap();
         assert_eq!(produced.base_offset, Offset::ZERO);
     }
 }

@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use highwater_coordination::ProducerIdentity;
 use highwater_record::{Batch, BatchHeader};
-use highwater_replication_core::Leader;
 use highwater_storage::{Log, ProducerStateError, SequenceCheck};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
@@ -57,7 +56,7 @@ impl ToAppend {
     }
 
     fn waiter(&self, produced: Produced) -> AckWaiter {
-        AckWaiter { request: self.request.clone(), slot: self.slot, produced, acks: self.acks }
+        AckWaiter { request: self.request.clone(), slot: self.slot, produced }
     }
 }
 
@@ -258,13 +257,13 @@ impl LockedState {
         let begins_at_zero = first.is_some_and(|first| first.base_sequence == Sequence::FIRST);
         let may_be_behind_rejected = first
             .is_some_and(|first| self.rejected_batches.may_be_behind_rejected(first, partition.context.clock.now()));
-        let log_start = self.log_start();
+        let (log_start, acks) = (self.log_start(), self.acks_of(to_append));
         let (leader, log) = self.as_leader(partition.context.me, to_append.leader_epoch)?;
         let leader_epoch = leader.leader_epoch();
         let plan = plan_append(log, &batches, is_oldest_retry);
         if let Err(PartitionError::Producer(ProducerStateError::OutOfOrder { found, .. })) = plan {
             // A gap that a rejection has caused is not the producer's fault.
-            if to_append.acks == Acks::All {
+            if acks == Acks::All {
                 check_min_isr(leader)?;
             }
             if may_be_behind_rejected {
@@ -296,7 +295,7 @@ impl LockedState {
         let record_count = batches.iter().map(|batch| u64::try_from(batch.header().record_count).unwrap_or(0)).sum();
         let records =
             if to_append.may_keep { LeaderRecords::Owned(batches) } else { LeaderRecords::Borrowed(&batches) };
-        let appended = self.append_as_leader(partition, leader_epoch, to_append.acks, records, wakeups)?;
+        let appended = self.append_as_leader(partition, leader_epoch, acks, records, wakeups)?;
         self.rejected_batches.on_appended(producer);
         partition.counters.appended(appended.bytes, record_count);
         partition.client_bytes.add(appended.bytes);
@@ -315,7 +314,7 @@ impl LockedState {
     /// Returns the response if the records up to `end` are acknowledged already. Otherwise queues the request, and
     /// returns `None`.
     fn acknowledge_or_wait(&mut self, to_append: &ToAppend, end: Offset, produced: Produced) -> Option<Produced> {
-        if self.waits_for_commit(to_append.acks) {
+        if self.acks_of(to_append) == Acks::All {
             if self.high_watermark() >= end {
                 return Some(produced);
             }
@@ -330,23 +329,12 @@ impl LockedState {
         None
     }
 
-    /// Returns whether this leader acknowledges a request only once its records are committed.
-    pub(super) fn waits_for_commit(&self, acks: Acks) -> bool {
-        match acks {
-            Acks::None | Acks::Leader => false,
-            Acks::All => true,
-            Acks::AllIfAvailable => {
-                self.config.durability == Durability::Sync && self.role.leader().is_some_and(Leader::has_min_isr)
-            }
-        }
-    }
-
-    /// Lets the requests with [`Acks::AllIfAvailable`] wait only for this leader's disk, if nothing can be committed.
-    pub(super) fn fall_back_to_leader_acks(&mut self, wakeups: &mut DeferredWakeups) {
-        if let (Some(leader), Some(log)) = (self.role.leader(), self.log.open())
-            && !leader.has_min_isr()
-        {
-            self.waiting.fall_back_to_sync(log.durable_offset(), wakeups);
+    /// Returns what a request's acknowledgement waits for in this partition. That is never [`Acks::AllIfSync`].
+    pub(super) fn acks_of(&self, to_append: &ToAppend) -> Acks {
+        match (to_append.acks, self.config.durability) {
+            (Acks::AllIfSync, Durability::Sync) => Acks::All,
+            (Acks::AllIfSync, Durability::Replicated) => Acks::Leader,
+            (acks @ (Acks::None | Acks::Leader | Acks::All), _) => acks,
         }
     }
 }

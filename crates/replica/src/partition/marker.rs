@@ -150,7 +150,7 @@ impl LockedState {
         if leader.high_watermark() >= until {
             return Ok(Some(produced));
         }
-        let waiter = AckWaiter { request: Arc::clone(request), slot: 0, produced, acks: Acks::All };
+        let waiter = AckWaiter { request: Arc::clone(request), slot: 0, produced };
         self.waiting.wait_for_commit(until, waiter);
         Ok(None)
     }

@@ -160,7 +160,6 @@ impl LockedState {
             let effects = leader.on_view(view, leader_config, alive, partition.context.clock.now());
             self.set_leader_cache_bytes(partition);
             self.apply_effects(partition, effects, wakeups);
-            self.fall_back_to_leader_acks(wakeups);
             self.complete_deletes();
         } else {
             let follower =

@@ -8,7 +8,7 @@ use highwater_types::{BrokerId, Durability, Offset};
 use tokio::time::Instant;
 
 use super::append::ToAppend;
-use super::{LockedState, Partition};
+use super::{Acks, LockedState, Partition};
 use crate::traces::FollowerTimes;
 
 /// The offsets up to which a follower has the log, as its leader knows them.
@@ -32,7 +32,7 @@ impl LockedState {
         let Some(leader) = self.role.leader() else { return };
         to_append.note_time(|times, now| {
             times.appended = Some(now);
-            if self.waits_for_commit(to_append.acks) {
+            if self.acks_of(to_append) == Acks::All {
                 let followers = leader.maximal_isr().into_iter().filter(|replica| *replica != partition.context.me);
                 times.followers = followers.map(FollowerTimes::new).collect();
             }

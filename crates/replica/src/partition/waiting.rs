@@ -8,7 +8,7 @@ use highwater_replication_core::{AckOutcome, AckQueue};
 use highwater_types::Offset;
 use tokio::sync::oneshot;
 
-use super::acks::{AckWaiter, Acks};
+use super::acks::AckWaiter;
 use super::deferred_wakeups::DeferredWakeups;
 use super::fetch_waiters::FetchWatches;
 use super::subscription::{PartitionChange, Subscription};
@@ -109,13 +109,6 @@ impl WaitingRequests {
     /// Responds to the producers that waited for this replica's disk.
     pub fn on_durable(&mut self, durable: Offset, wakeups: &mut DeferredWakeups) {
         wakeups.complete_acks(self.for_sync.complete(durable, true));
-    }
-
-    /// Lets the requests with [`Acks::AllIfAvailable`] wait for this replica's disk, which has the records below
-    /// `durable`.
-    pub fn fall_back_to_sync(&mut self, durable: Offset, wakeups: &mut DeferredWakeups) {
-        self.for_commit.move_to(&mut self.for_sync, |waiter| waiter.acks == Acks::AllIfAvailable);
-        self.on_durable(durable, wakeups);
     }
 
     /// Responds to the deletions up to `start`, at which the log of every in-sync replica starts now.
