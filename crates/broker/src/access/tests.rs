@@ -9,10 +9,17 @@ use highwater_types::{TimestampMs, TopicId, TopicName};
 
 use super::*;
 
+/// Returns the access control of a broker whose lease outlasts the test.
+fn with_lease(super_users: Vec<Principal>, allows_everyone_if_no_acl: bool) -> AccessControl {
+    let access = AccessControl::new(super_users, allows_everyone_if_no_acl);
+    access.lease().renew(tokio::time::Instant::now() + std::time::Duration::from_secs(3600));
+    access
+}
+
 #[test]
 fn only_nodes_use_the_groups_and_transactional_ids_of_publishers() {
     use ResourceType::{Group, TransactionalId};
-    let access = AccessControl::new(Vec::new(), false);
+    let access = with_lease(Vec::new(), false);
     let node = Caller::local();
     let client = node.clone().acting_for(ClientIdentity { principal: Principal::user("alice"), address: None });
     let name = format!("{PUBLISHER_PREFIX}shop");
@@ -28,7 +35,7 @@ fn only_nodes_use_the_groups_and_transactional_ids_of_publishers() {
 
 #[test]
 fn a_topic_is_protected_until_no_partition_serves_it_and_its_id_does_not_give_its_name_away() {
-    let access = AccessControl::new(vec![Principal::user("admin")], false);
+    let access = with_lease(vec![Principal::user("admin")], false);
     let node = Caller::local();
     let alice = node.acting_for(ClientIdentity { principal: Principal::user("alice"), address: None });
     let id = TopicId::from_u128(7);
@@ -50,7 +57,7 @@ fn a_topic_is_protected_until_no_partition_serves_it_and_its_id_does_not_give_it
 
 #[test]
 fn a_rejection_suggests_an_acl_only_if_that_helps() {
-    let access = AccessControl::new(vec![Principal::user("admin")], false);
+    let access = with_lease(vec![Principal::user("admin")], false);
     let mut denying = Access::default();
     denying.acls.insert(Acl {
         resource_type: ResourceType::Topic,
@@ -85,7 +92,7 @@ fn a_rejection_suggests_an_acl_only_if_that_helps() {
 
 #[test]
 fn the_name_of_a_group_can_not_put_another_command_into_a_report() {
-    let access = AccessControl::new(vec![Principal::user("admin")], false);
+    let access = with_lease(vec![Principal::user("admin")], false);
     let mut image = ClusterImage::default();
     image.version = MetadataVersion::new(1);
     let images = watch::Sender::new(Arc::new(image));
@@ -100,7 +107,7 @@ fn the_name_of_a_group_can_not_put_another_command_into_a_report() {
 
 #[test]
 fn a_service_is_told_what_its_client_may_do_by_the_newest_acls() {
-    let access = AccessControl::new(vec![Principal::user("admin")], false);
+    let access = with_lease(vec![Principal::user("admin")], false);
     let alice = ClientIdentity { principal: Principal::user("alice"), address: None };
     let code = || access.authorize(&alice, Operation::Read, ResourceType::Topic, "t").map_err(|error| error.code);
     assert_eq!(code(), Err(ErrorCode::LeaderNotAvailable), "there is no metadata yet, so the client tries again");
@@ -127,7 +134,7 @@ fn a_service_is_told_what_its_client_may_do_by_the_newest_acls() {
 
 #[test]
 fn a_broker_without_super_users_obeys_the_acls_of_the_cluster() {
-    let access = AccessControl::new(Vec::new(), false);
+    let access = with_lease(Vec::new(), false);
     let images = watch::Sender::new(Arc::new(ClusterImage::default()));
     access.follow(images.subscribe(), images.subscribe());
     let client = Caller { is_node: false, ..Caller::local() };
@@ -171,7 +178,7 @@ fn a_broker_without_super_users_warns_once_when_the_cluster_gets_users_or_loses_
     });
     let changes = [(&empty, &users), (&users, &users), (&users, &acls), (&acls, &acls), (&acls, &users)];
     let warnings = |super_users| {
-        let access = AccessControl::new(super_users, false);
+        let access = with_lease(super_users, false);
         changes.map(|(before, after)| Some(access.warning_after_change(before, after)?.contains("control is off")))
     };
     assert_eq!(warnings(Vec::new()), [Some(true), None, Some(false), None, Some(true)]);

@@ -235,6 +235,7 @@ async fn only_a_node_can_delete_the_last_acl_through_a_broker_without_super_user
     let fake = Fake::start(1).await;
     let node = super::whole::start_alone(&fake, SimDisk::new(1)).await;
     allow(&fake, &node, Operation::Alter, ResourceType::Cluster, highwater_security::CLUSTER_NAME).await;
+    node.wait_for_lease().await;
     let delete_all = async |is_node| {
         let caller = Caller { is_node, ..Caller::local() };
         let filters = vec![highwater_security::AclFilter::ALL];

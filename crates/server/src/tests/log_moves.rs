@@ -65,7 +65,17 @@ async fn a_log_moves_to_another_data_dir_while_it_is_written_to_and_no_record_is
             Some(error) => assert!(error.retriable && !error.outcome_unknown, "{error:?}"),
         }
     }
-    assert_eq!(test.read(tp, 0).await, written);
+    // A fetch ends with its segment.
+    let read_all = async |test: &TestBroker| {
+        let mut all = Vec::new();
+        while all.len() < written.len() {
+            let read = test.read(tp, all.len() as i64).await;
+            assert!(!read.is_empty(), "the log ends after {all:?}");
+            all.extend(read);
+        }
+        all
+    };
+    assert_eq!(read_all(&test).await, written);
     assert!(test.partitions.unusable().is_empty());
     eventually(|| dirs_with_files(&test, tp) == [to]).await;
 
@@ -74,7 +84,7 @@ async fn a_log_moves_to_another_data_dir_while_it_is_written_to_and_no_record_is
     disk.crash(Crash::PowerLosingAll);
     let test = restart(disk, image).await;
     eventually(|| test.high_watermark(tp) == written.len() as i64).await;
-    assert_eq!(test.read(tp, 0).await, written);
+    assert_eq!(read_all(&test).await, written);
     assert_eq!(dirs_with_files(&test, tp), [to]);
 }
 

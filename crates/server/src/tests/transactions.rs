@@ -216,7 +216,9 @@ async fn aborted_transactions_are_listed_to_consumers_also_after_a_restart() {
     assert_eq!(committed_values(&read_until(&node, tp, 6).await), ["plain", "right"]);
     assert_eq!(produce_in_transaction(&node, tp, "t", third, 0, "more").await.error, None);
     end_transaction(&node, "t", third, true).await.unwrap();
-    assert_eq!(committed_values(&read_until(&node, tp, 8).await), ["plain", "right", "more"]);
+    assert_eq!(committed_values(&read_until(&node, tp, 8).await), ["plain", "right"]);
+    // The records are dated 1970, so the restart has ended their segment.
+    assert_eq!(committed_values(&fetch_committed(&node, tp, 6).await.unwrap()), ["more"]);
     node.stop().await;
 }
 

@@ -64,10 +64,17 @@ pub(super) async fn start_with_config(
     .await
     .unwrap();
     assert!(soon(handle.ready()).await);
-    Node { handle, disk }
+    let node = Node { handle, disk };
+    node.wait_for_lease().await;
+    node
 }
 
 impl Node {
+    /// Waits until the broker serves ordinary users. Both protocols wait for that, but direct calls do not.
+    pub(super) async fn wait_for_lease(&self) {
+        eventually(|| self.handle.api().access.check_lease(&highwater_security::Principal::anonymous()).is_ok()).await;
+    }
+
     pub(super) fn channel(&self) -> Channel {
         channel(&Env::real().net, "127.0.0.1", self.handle.port())
     }
