@@ -75,7 +75,7 @@ pub struct FetchedOffsets {
     /// Partitions that were added after the group had begun to read their topic. If the request has named no
     /// partitions, `offsets` lacks those without a commit.
     pub added_later: BTreeSet<TopicPartition>,
-    /// Where earlier members have begun in those of the named partitions that were empty.
+    /// The offsets at which earlier members began in the requested partitions that were empty.
     pub empty_starts: BTreeMap<TopicPartition, Offset>,
     /// The partitions to pass to [`CoordinatorRequests::note_empty_starts`].
     pub without_start: BTreeSet<TopicPartition>,

@@ -38,7 +38,7 @@ const WRITE_BYTES: usize = 1 << 20;
 /// The room in a dead letter for the headers that describe it.
 const ADDED_HEADERS_MAX: usize = 16;
 
-/// What an attempt to write dead letters has achieved.
+/// The outcome of one write: the records whose dead letters are committed, and those that do not fit into one.
 #[derive(Default)]
 struct Attempt {
     committed: Vec<Offset>,

@@ -229,7 +229,7 @@ pub enum Response {
         found: Vec<(TopicPartition, Result<Option<CommittedOffset>, Unstable>)>,
         /// Partitions that were added to their topics after the group had begun to read them.
         added_later: BTreeSet<TopicPartition>,
-        /// Where earlier members have begun in those of the named partitions that were empty.
+        /// The offsets at which earlier members began in the requested partitions that were empty.
         empty_starts: BTreeMap<TopicPartition, Offset>,
         /// The named partitions for which [`Request::NoteEmptyStarts`] would store a start.
         without_start: BTreeSet<TopicPartition>,

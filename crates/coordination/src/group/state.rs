@@ -104,7 +104,7 @@ pub(super) struct ReplayedGroup {
     pub shares: BTreeMap<TopicPartition, StoredSharePartition>,
     /// The partitions in which a mirror has given the group its offsets.
     pub mirror_marks: BTreeMap<TopicPartition, MirrorMark>,
-    /// Where the group has begun in partitions that were empty. A committed offset takes precedence.
+    /// The offsets at which the group began in empty partitions. A committed offset takes precedence.
     pub empty_starts: BTreeMap<TopicPartition, EmptyStart>,
 }
 

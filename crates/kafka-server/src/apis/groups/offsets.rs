@@ -381,8 +381,8 @@ async fn fetch(call: &Call, query: OffsetQuery) -> Result<ByTopic<PartitionOffse
         }
     };
     let mut found: BTreeMap<_, _> = offsets.into_iter().collect();
-    // Without an offset, a consumer would begin at the end, and skip what was written before it noticed the partition.
-    // So would one in a cluster that mirrors the offsets, and one that restarts after an empty partition got records.
+    // Added partitions, and those that were empty, get an offset although nobody has committed one. A consumer with
+    // `latest` would otherwise skip their first records, here or in a cluster that mirrors the offsets.
     for (tp, offset) in added_later.into_iter().map(|tp| (tp, Offset::ZERO)).chain(empty_starts) {
         if let Ok(committed) = found.entry(tp).or_insert(Ok(None)) {
             committed.get_or_insert_with(|| CommittedOffset {
