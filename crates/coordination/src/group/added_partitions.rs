@@ -39,11 +39,9 @@ impl GroupShard {
     /// Returns the records for the topics in which a group commits for the first time. A coordinator that loads the
     /// group can then tell which partitions were added, and which topics were created again, while nobody led it.
     pub(super) fn note_committed_topics(&self, id: &GroupId, committed: &[TopicPartition]) -> Vec<CoordinatorRecord> {
-        let noted = self.groups.get(id).map(|entry| &entry.group.first_partitions);
-        if committed.iter().all(|tp| noted.is_some_and(|noted| noted.contains_key(&tp.topic)))
-            || self.topics.feature_level() < FeatureLevel::V0_8
-            || id.as_str().starts_with(PUBLISHER_PREFIX)
-        {
+        let nothing = Group::default();
+        let group = self.groups.get(id).map_or(&nothing, |entry| &entry.group);
+        if !group.has_topics_to_note(id, committed) || self.topics.feature_level() < FeatureLevel::V0_8 {
             return Vec::new();
         }
         let before = self.group(id);
@@ -115,7 +113,7 @@ impl GroupShard {
                 None => partition_count(&self.topics, topic),
             });
         }
-        // The topics of offsets from a transaction, a mirror or an earlier feature level may not be noted yet.
+        // The topics of offsets from a mirror or an earlier feature level may not be noted yet.
         if let Some(before) = before {
             for TopicPartition { topic, .. } in entry.offsets.keys() {
                 let count = partition_count(before, *topic);
@@ -143,6 +141,14 @@ impl GroupShard {
                 after.empty_since = entry.last_use();
             }
         }
+    }
+}
+
+impl Group {
+    /// Returns whether one of the partitions is in a topic that the group `id` has not noted. Publishers note none.
+    pub(super) fn has_topics_to_note(&self, id: &GroupId, partitions: &[TopicPartition]) -> bool {
+        !id.as_str().starts_with(PUBLISHER_PREFIX)
+            && partitions.iter().any(|tp| !self.first_partitions.contains_key(&tp.topic))
     }
 }
 

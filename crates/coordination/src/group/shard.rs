@@ -57,6 +57,8 @@ pub struct GroupShard {
     /// The bytes with which [`Self::resize_classic`] has charged each group.
     pub(super) classic_bytes: BTreeMap<GroupId, usize>,
     next_retention: Option<Duration>,
+    /// The groups for which a transaction has just committed the first offsets in a topic.
+    new_readers: BTreeSet<GroupId>,
     /// See [`Shard::set_last_foreign_write`]. `None`: not known.
     last_foreign_write: Option<Duration>,
 }
@@ -90,6 +92,7 @@ impl GroupShard {
             lease_renewed_at: None,
             share_records: 0,
             next_retention: None,
+            new_readers: BTreeSet::new(),
             last_foreign_write: None,
         }
     }
@@ -377,6 +380,9 @@ impl Shard for GroupShard {
             let before = bytes(entry);
             entry.end_transaction(marker.producer.id, marker.commit);
             self.creators.resize(id.as_str(), before, bytes(entry));
+            if marker.commit && entry.group.has_topics_to_note(id, &partitions) {
+                self.new_readers.insert(id.clone());
+            }
         }
         let removed: Vec<_> = self.groups.extract_if(.., |_, entry| entry.is_blank()).collect();
         removed.iter().for_each(|(id, _)| self.update_unrecorded(id));
@@ -488,12 +494,16 @@ impl Shard for GroupShard {
 
     fn next_timer(&self) -> Option<Duration> {
         // The state changes only when records are replayed, so news can't be part of the effects that cause it.
-        let news = self.holds.has_changes().then_some(Duration::ZERO);
+        let news = (self.holds.has_changes() || !self.new_readers.is_empty()).then_some(Duration::ZERO);
         [news, self.timers.first(), self.next_retention].into_iter().flatten().min()
     }
 
     fn on_time(&mut self, now: Now) -> GroupEffects {
         let mut all = ClassicEffects { replies: self.announce_news(), ..ClassicEffects::default() };
+        for id in std::mem::take(&mut self.new_readers) {
+            let entry = self.groups.get(&id).filter(|entry| !entry.has_members());
+            all.records.extend(entry.into_iter().flat_map(|entry| self.note_topics_of_offsets(&id, entry)));
+        }
         let mut gone: BTreeMap<GroupId, Vec<(MemberId, MemberChangeKind)>> = BTreeMap::new();
         let mut resized = BTreeSet::new();
         while let Some((group, timer)) = self.timers.pop_due(now.elapsed) {

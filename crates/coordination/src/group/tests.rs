@@ -667,6 +667,20 @@ fn offsets_of_a_transaction_count_only_once_it_commits() {
 }
 
 #[test]
+fn a_first_commit_in_a_transaction_notices_a_partition_that_is_added_during_a_failover() {
+    let mut world = World::new();
+    world.topics = topics(&[6]).with_feature_level(highwater_types::FeatureLevel::V0_8);
+    world.load();
+    let producer = ProducerIdentity { id: ProducerId::new(4), epoch: ProducerEpoch::FIRST };
+    world.commit_as(None, &[tp(1, 0)], 10, Some(producer)).unwrap();
+    world.mark(producer, true);
+    world.pass(Duration::ZERO);
+    world.topics = topics(&[7]).with_feature_level(highwater_types::FeatureLevel::V0_8);
+    world.load();
+    assert_eq!([5, 6].map(|index| world.shard.group(&group()).was_added_later(&tp(1, index))), [false, true]);
+}
+
+#[test]
 fn a_later_commit_wins_over_one_of_a_transaction_that_commits_after_it() {
     let mut world = World::new();
     let one = Client::join(&mut world, 1);
