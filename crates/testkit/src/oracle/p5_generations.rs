@@ -94,9 +94,10 @@ fn registers<'a>(facts: &Facts<'a>) -> BTreeMap<(&'a Arc<str>, &'a PartitionName
             }
             Event::OffsetFetched { group, partition, offset, asked } => {
                 let register = registers.entry((group, partition)).or_default();
-                // Offset 0 stands for "no commit" in a partition that the coordinator saw only after the subscription.
-                let has_commit_of_0 = register.commits.iter().any(|commit| commit.offset == Offset::ZERO);
-                let offset = offset.filter(|offset| *offset != Offset::ZERO || has_commit_of_0);
+                // A start of the log stands for "no commit" in a partition that was added later, or was empty.
+                let start = facts.partitions.get(partition).map_or(Offset::ZERO, |known| known.start);
+                let is_committed = |offset: Offset| register.commits.iter().any(|commit| commit.offset == offset);
+                let offset = offset.filter(|offset| *offset > start || is_committed(*offset));
                 register.fetches.push(Fetch { offset, asked: *asked, at });
             }
             _ => {}
