@@ -8,7 +8,7 @@ import subprocess
 import confluent_kafka
 
 from clients import Confluent
-from cluster import SOON_S, Cluster, until
+from cluster import SOON_S, Cluster, Node, reserve_ports, until
 from conftest import NOTHING_MOVES_BY_ITSELF
 
 TIERED = ["-c", "remote.storage.enable=true"]
@@ -41,6 +41,32 @@ def running(*arguments, **options):
     with created(*arguments, **options) as cluster:
         cluster.start()
         yield cluster
+
+
+@contextlib.contextmanager
+def growing(*arguments):
+    """Like `running`, but with the default replication factor and the balancer of a production cluster."""
+    with created(*arguments) as cluster:
+        cluster.controller.configure("controller", auto_balance=True, default_replication_factor=0)
+        cluster.start()
+        yield cluster
+
+
+def add_broker(cluster):
+    """Starts a further broker with the settings of the first one."""
+    number, port = len(cluster.brokers) + 1, reserve_ports()
+    broker = Node(cluster.binary, cluster.directory / f"broker-{number}", **cluster.brokers[1].config)
+    broker.configure("node", console_listen="off")
+    broker.configure(
+        "broker", id=number, listen=f"127.0.0.1:{port}", internal_listen=f"127.0.0.1:{port + 2}", data_dirs=["data"]
+    )
+    cluster.brokers[number] = broker
+    broker.start()
+    until("the broker is online", lambda: broker.check_running() or number in cluster.online())
+
+
+def replicas(cluster, topic):
+    return set(cluster.describe(topic)["partitions"][0]["replicas"])
 
 
 def kill(cluster):

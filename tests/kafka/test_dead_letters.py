@@ -6,7 +6,19 @@ import os
 import confluent_kafka
 import pytest
 
-from backups import TIERED, attempt, create, finding, next_catalog, restore, running, values
+from backups import (
+    TIERED,
+    add_broker,
+    attempt,
+    create,
+    finding,
+    growing,
+    next_catalog,
+    replicas,
+    restore,
+    running,
+    values,
+)
 from clients import Confluent, Record
 from cluster import SOON_S, until
 
@@ -40,6 +52,14 @@ def test_a_restore_has_the_dead_letters_that_its_offsets_have_passed(binary, buc
     with running(binary, tmp_path / "new", 1, bucket) as new:
         restore(new, "cluster")
         assert values(new, "dlq.jobs") == ["failed"]
+
+
+def test_a_dead_letter_topic_gets_a_replica_on_a_broker_that_joins(binary, bucket, tmp_path):
+    with growing(binary, tmp_path, 1, bucket) as cluster:
+        cluster.command("topic", "create", "jobs", "-p", 1)
+        cluster.command("queue", "create", "jobs", "-t", "jobs")
+        add_broker(cluster)
+        until("a second replica", lambda: replicas(cluster, "dlq.jobs") == {1, 2})
 
 
 def test_a_redrive_notices_that_an_unclean_election_has_reused_offsets(binary, bucket, tmp_path):

@@ -11,15 +11,18 @@ import pytest
 from backups import (
     CLONE_WARNING,
     TIERED,
+    add_broker,
     attempt,
     committed,
     confirm_configs,
     create,
     delete_topic,
     finding,
+    growing,
     next_catalog,
     ranges,
     rejection,
+    replicas,
     restore,
     running,
     tier_status,
@@ -321,3 +324,15 @@ def test_a_restore_keeps_the_expired_jobs_of_a_queue_and_ends_only_its_own_pause
         new.command("cluster", "config", "set", "log.deletion.paused=true")
         assert "stay paused" in attempt(new, "restore", "cluster").stderr
         until("deletion is still paused", lambda: finding(new, "deletion_paused"))
+
+
+def test_a_restored_topic_gets_a_replica_on_a_broker_that_joins(binary, tmp_path):
+    (bucket := tmp_path / "bucket").mkdir()
+    with running(binary, tmp_path / "old", 1, bucket) as old:
+        create(old, "orders", *TIERED)
+        upload(old, "orders", "first")
+        next_catalog(old)
+    with growing(binary, tmp_path / "new", 1, bucket) as new:
+        restore(new, "cluster")
+        add_broker(new)
+        until("a second replica", lambda: replicas(new, "orders") == {1, 2})

@@ -6,7 +6,7 @@ use std::time::Duration;
 use highwater_client::{ErrorCode, PartitionId, TopicName};
 use highwater_proto::v1;
 
-use crate::fake::{Fake, soon};
+use crate::fake::{Fake, error, soon};
 
 /// Starts two brokers with a topic "t" of two partitions. Each broker leads one partition.
 /// Broker 2 is the coordinator.
@@ -100,4 +100,15 @@ async fn deletions_name_an_exact_offset_and_the_topic_id() {
     let state = fake.lock();
     assert_eq!(state.record_deletions[0].before_offset, 2);
     assert_eq!(state.topic_deletions[0].topic_id, state.topics["t"].topic_id);
+}
+
+/// An earlier deletion may have timed out before all brokers had it.
+#[tokio::test]
+async fn the_deletion_of_an_unknown_user_waits_for_the_revocation() {
+    let fake = cluster().await;
+    fake.lock().on_alter_users = Some(error(ErrorCode::RequestTimedOut));
+    let client = fake.client().await;
+    let admin = client.admin();
+    assert_eq!(soon(admin.delete_user("gone")).await.unwrap_err().code, ErrorCode::RequestTimedOut);
+    assert_eq!(soon(admin.delete_user("gone")).await.unwrap_err().code, ErrorCode::UnknownUser);
 }

@@ -98,8 +98,8 @@ impl Rivals {
 
 #[cfg(test)]
 mod tests {
-    use highwater_metadata::{ClusterImage, KnownMetadata, decide};
-    use highwater_types::{BrokerEpoch, FeatureLevel, HostPort};
+    use highwater_metadata::{ClusterImage, decide};
+    use highwater_types::{BrokerEpoch, HostPort};
 
     use super::*;
 
@@ -133,20 +133,10 @@ mod tests {
         fn start_process(&mut self, lock: &str, has_data: bool) -> Result<(), CommandError> {
             self.processes += 1;
             self.run(&NodeCommand::RegisterBroker(Registration {
-                broker: BROKER,
-                incarnation: IncarnationId::from_u128(self.processes),
                 cluster_id: has_data.then(|| "c".to_owned()),
-                client_endpoint: HostPort::new(lock, 9092),
                 internal_endpoint: HostPort::new(lock, 9091),
-                listeners: Vec::new(),
-                partitions_max: None,
-                feature_level: FeatureLevel::SUPPORTED,
-                rack: None,
-                clean_shutdown: false,
-                previous_broker_epoch: BrokerEpoch::NONE,
                 data_dir_lock: Some(lock.to_owned()),
-                data_dirs: Default::default(),
-                known_metadata: KnownMetadata::default(),
+                ..Registration::new(BROKER, IncarnationId::from_u128(self.processes), HostPort::new(lock, 9092))
             }))
         }
 

@@ -113,8 +113,8 @@ mod tests {
     use std::ops::RangeInclusive;
     use std::time::Duration;
 
-    use highwater_metadata::{KnownMetadata, NodeCommand, Registration, decide};
-    use highwater_types::{BrokerEpoch, FeatureLevel, HostPort, IncarnationId};
+    use highwater_metadata::{NodeCommand, Registration, decide};
+    use highwater_types::{HostPort, IncarnationId};
 
     use super::*;
 
@@ -139,22 +139,8 @@ mod tests {
         }
 
         fn join(&mut self, id: u32) {
-            self.run(NodeCommand::RegisterBroker(Registration {
-                broker: BrokerId::new(id),
-                incarnation: IncarnationId::from_u128(id.into()),
-                cluster_id: None,
-                client_endpoint: HostPort::new("127.0.0.1", 1),
-                internal_endpoint: HostPort::new("127.0.0.1", 1),
-                listeners: Vec::new(),
-                partitions_max: None,
-                feature_level: FeatureLevel::SUPPORTED,
-                rack: None,
-                clean_shutdown: false,
-                previous_broker_epoch: BrokerEpoch::NONE,
-                data_dir_lock: None,
-                data_dirs: Default::default(),
-                known_metadata: KnownMetadata::default(),
-            }));
+            let (incarnation, endpoint) = (IncarnationId::from_u128(id.into()), HostPort::new("127.0.0.1", 1));
+            self.run(NodeCommand::RegisterBroker(Registration::new(BrokerId::new(id), incarnation, endpoint)));
             self.set_fenced(id, false);
         }
 

@@ -169,6 +169,28 @@ pub struct Registration {
     pub known_metadata: KnownMetadata,
 }
 
+impl Registration {
+    /// Returns the registration of a process of this build that has new disks, and one address for clients and nodes.
+    pub fn new(broker: BrokerId, incarnation: IncarnationId, endpoint: HostPort) -> Self {
+        Self {
+            broker,
+            incarnation,
+            cluster_id: None,
+            client_endpoint: endpoint.clone(),
+            internal_endpoint: endpoint,
+            listeners: Vec::new(),
+            partitions_max: None,
+            feature_level: FeatureLevel::SUPPORTED,
+            rack: None,
+            clean_shutdown: false,
+            previous_broker_epoch: BrokerEpoch::NONE,
+            data_dir_lock: None,
+            data_dirs: DataDirPaths::new(),
+            known_metadata: KnownMetadata::default(),
+        }
+    }
+}
+
 /// The metadata that a broker knows when it registers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -76,6 +76,8 @@ pub struct State {
     /// The errors with which the services Admin and Insight respond to their next calls. After these, all calls
     /// succeed.
     pub on_admin: VecDeque<v1::Error>,
+    /// The error of the next change of users.
+    pub on_alter_users: Option<v1::Error>,
     /// Groups, transactions and producer ids.
     pub coordination: Coordination,
     pub queue: queue::QueueScript,

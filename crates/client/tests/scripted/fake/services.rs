@@ -510,6 +510,9 @@ macro_rules! unscripted {
                 request: Request<v1::AlterUsersRequest>,
             ) -> Result<Response<v1::AlterUsersResponse>, Status> {
                 self.scripted_admin()?;
+                if let Some(error) = self.fake.lock().on_alter_users.take() {
+                    return Err(status_from_error(error));
+                }
                 self.fake.lock().credential_changes.extend(request.into_inner().changes);
                 Ok(Response::new(v1::AlterUsersResponse {}))
             }

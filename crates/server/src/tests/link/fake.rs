@@ -148,22 +148,9 @@ impl Fake {
     /// Registers and unfences a broker that has no process.
     pub(crate) fn add_broker(&self, id: u32) -> BrokerEpoch {
         let broker = BrokerId::new(id);
-        let response = self.run(&NodeCommand::RegisterBroker(Registration {
-            broker,
-            incarnation: IncarnationId::from_u128(u128::from(id) << 64 | u128::from(self.image().version.get())),
-            cluster_id: None,
-            client_endpoint: HostPort::new("127.0.0.1", 1),
-            internal_endpoint: HostPort::new("127.0.0.1", 1),
-            listeners: Vec::new(),
-            partitions_max: None,
-            feature_level: highwater_types::FeatureLevel::SUPPORTED,
-            rack: None,
-            clean_shutdown: false,
-            previous_broker_epoch: BrokerEpoch::NONE,
-            data_dir_lock: None,
-            data_dirs: Default::default(),
-            known_metadata: KnownMetadata::default(),
-        }));
+        let incarnation = IncarnationId::from_u128(u128::from(id) << 64 | u128::from(self.image().version.get()));
+        let registration = Registration::new(broker, incarnation, HostPort::new("127.0.0.1", 1));
+        let response = self.run(&NodeCommand::RegisterBroker(registration));
         let Ok(CommandResponse::Registered { broker_epoch, .. }) = response else { panic!("{response:?}") };
         self.run(&NodeCommand::UnfenceBroker { broker, broker_epoch }).unwrap();
         broker_epoch
