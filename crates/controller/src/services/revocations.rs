@@ -78,8 +78,7 @@ impl Revocations {
         let mut outdated = Vec::new();
         for broker in image.brokers.values().filter(|broker| !has(broker, revocation.version)) {
             let has_no_lease = broker.fenced && {
-                let known = self.known_brokers.get(&broker.id).into_iter().flatten();
-                let known = known.filter(|id| image.brokers.contains_key(id)).count();
+                let known = self.count_known_by(broker, image);
                 let absence = self.absence_of(broker, image);
                 let uninformed = image.brokers.values().filter(|other| !has(other, absence.fenced_in)).count();
                 // No broker vouches for itself alone.
@@ -94,6 +93,16 @@ impl Revocations {
             }
         }
         outdated
+    }
+
+    /// Returns the number of registered brokers that `broker` certainly knows. It gets a lease only with metadata that
+    /// has its own registration, and so all earlier ones.
+    fn count_known_by(&self, broker: &BrokerState, image: &ClusterImage) -> usize {
+        let noted = self.known_brokers.get(&broker.id);
+        let is_known = |other: &&BrokerState| {
+            other.broker_epoch <= broker.broker_epoch || noted.is_some_and(|noted| noted.contains(&other.id))
+        };
+        image.brokers.values().filter(is_known).count()
     }
 
     /// Returns the current absence of a fenced broker.
@@ -211,6 +220,17 @@ mod tests {
             assert_eq!(cluster.outdated(now), [2, 3]);
             assert_eq!(cluster.outdated(now + ACCESS_LEASE), expected);
         }
+    }
+
+    #[test]
+    fn a_new_controller_counts_the_brokers_that_registered_before_a_fenced_one() {
+        let mut cluster = Cluster::new(&[1, 2, 3]);
+        let now = Instant::now();
+        (4..=5).for_each(|id| cluster.join(id));
+        cluster.revocations = Revocations::default();
+        (4..=5).for_each(|id| cluster.set_fenced(id, true));
+        assert_eq!(cluster.outdated(now), [4, 5]);
+        assert!(cluster.outdated(now + ACCESS_LEASE).is_empty());
     }
 
     #[test]
