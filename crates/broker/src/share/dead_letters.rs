@@ -60,6 +60,7 @@ impl LedSharePartition {
                 let due: Vec<_> = loaded.queue.dead_letters().filter(is_untried).take(LETTERS_MAX).collect();
                 if due.is_empty() {
                     loaded.dead_letter_error = loaded.queue.dead_letters().next().map(describe_oversized);
+                    oversized = loaded.queue.dead_letters().map(|letter| letter.offset).collect();
                 }
                 due
             });
