@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::join_all;
 use highwater_coordination::group::{
     CommittedOffset, DescribedGroup, Error, GroupKind, Heartbeat, HeartbeatReply, JoinReply, JoinRequest,
     LeavingMember, LeftMember, ListedGroup, OffsetCommit, OffsetsInTransaction, Request, Response, SyncReply,
@@ -28,6 +29,7 @@ use crate::coordinator::{CallError, GroupLag};
 const REMOVE_MEMBER: &str = "remove group member";
 /// The longest time by which noting empty partitions delays a fetch of offsets.
 const EMPTY_START_TIMEOUT: Duration = Duration::from_secs(1);
+const EMPTY_START_RETRY: Duration = Duration::from_millis(50);
 
 /// The broker that coordinates a group or a transactional id.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -449,19 +451,36 @@ impl CoordinatorRequests {
     }
 
     /// Makes the group remember where it begins in those of the partitions that are empty, without checking any
-    /// permission. Gives up if a leader or the coordinator is slow. The next fetch of offsets then tries again.
+    /// permission. Gives up on the partitions of a leader that does not respond in time, and on no others.
     pub async fn note_empty_starts(&self, group: &GroupId, partitions: BTreeSet<TopicPartition>) {
-        if partitions.is_empty() {
-            return;
+        let image = self.partitions.image();
+        let mut by_leader: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for tp in partitions {
+            if let Some(state) = image.partition(tp) {
+                by_leader.entry(state.leader()).or_default().insert(tp);
+            }
         }
-        let note = async {
-            let logs = self.coordinators.readable_logs(partitions).await;
-            let empty = logs.into_iter().filter(|(_, log)| log.start == log.end);
-            let ends: BTreeMap<_, _> = empty.map(|(tp, log)| (tp, log.end)).collect();
-            ends.is_empty() || self.ask_group(group, Request::NoteEmptyStarts(group.clone(), ends)).await.is_ok()
-        };
-        if !matches!(tokio::time::timeout(EMPTY_START_TIMEOUT, note).await, Ok(true)) {
-            tracing::debug!(%group, "could not note the group's start in empty partitions");
+        let notes = join_all(by_leader.into_values().map(|partitions| self.retry_empty_starts(group, partitions)));
+        if tokio::time::timeout(EMPTY_START_TIMEOUT, notes).await.is_err() {
+            tracing::debug!(%group, "could not note the group's start in all empty partitions");
+        }
+    }
+
+    /// Asks until each partition has had a leader that responds. A consumer fetches its offsets only once, and may do
+    /// so before the leaders of a new topic are ready.
+    async fn retry_empty_starts(&self, group: &GroupId, mut unanswered: BTreeSet<TopicPartition>) {
+        loop {
+            let logs = self.coordinators.readable_logs(unanswered.clone()).await;
+            let empty = logs.iter().filter(|(_, log)| log.start == log.end);
+            let ends: BTreeMap<_, _> = empty.map(|(tp, log)| (*tp, log.end)).collect();
+            if !ends.is_empty() && self.ask_group(group, Request::NoteEmptyStarts(group.clone(), ends)).await.is_err() {
+                return;
+            }
+            unanswered.retain(|tp| !logs.contains_key(tp));
+            if unanswered.is_empty() {
+                return;
+            }
+            tokio::time::sleep(EMPTY_START_RETRY).await;
         }
     }
 

@@ -8,6 +8,7 @@ mod client;
 mod comparison;
 mod connections;
 mod coordinator;
+mod empty_starts;
 mod fetch;
 mod fetch_sets;
 mod follower_reads;
