@@ -230,6 +230,26 @@ def test_a_running_member_reads_a_topic_that_is_created_again_from_its_start(clu
         until("all records of the new topic", lambda: read.update(poll()) or read >= set(values(100)))
 
 
+def test_a_running_member_keeps_its_position_in_another_topic_when_one_is_created_again(cluster, new_topic):
+    replaced, other, read = new_topic(), new_topic(), set()
+    write(cluster, other, [b"old"])
+    config = {"bootstrap.servers": cluster.kafka, "group.id": other, "auto.commit.interval.ms": 3_600_000}
+    consumer, assignments = confluent_kafka.Consumer(config), []
+    consumer.subscribe([replaced, other], on_assign=lambda _, partitions: assignments.append(partitions))
+
+    def poll():
+        read.update(it.value() for it in consumer.consume(1000, timeout=0.2) if not it.error())
+        return read
+
+    with contextlib.closing(consumer):
+        until("a record", lambda: write(cluster, other, [b"probe"]) or poll())
+        before = len(assignments)
+        create_again(cluster, replaced)
+        until("a rebalance", lambda: poll() and len(assignments) > before)
+        [committed] = consumer.committed([confluent_kafka.TopicPartition(other, 0)], SOON_S)
+        assert committed.offset > 0
+
+
 def test_a_running_aiokafka_member_reads_a_topic_that_is_created_again_from_its_start(cluster, new_topic):
     topic, read = new_topic(), set()
 

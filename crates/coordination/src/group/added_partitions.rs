@@ -60,33 +60,49 @@ impl GroupShard {
         self.note_committed_topics(id, &entry.offsets.keys().filter(is_unnoted).copied().collect::<Vec<_>>())
     }
 
-    /// Fences the generation of each classic group whose members may have positions in a deleted topic, once another
-    /// topic has its name. They would use these positions there. Call it before the group notes the new topic.
+    /// Rebalances each classic group whose members may have positions in a deleted topic, once another topic has its
+    /// name. Clients without leader epochs would use these positions there. Call it before the group notes the new
+    /// topic.
     ///
     /// At the deletion it would be too early: OffsetFetch returns no offset for a topic that does not exist, so a
     /// member would wait for the new topic, and begin at its end.
-    pub(super) fn fence_readers_of_replaced_topics(&mut self, now: Now) -> ClassicEffects {
-        let has_old_positions = |id: &GroupId, classic: &ClassicGroup| {
-            let Some(entry) = self.groups.get(id).filter(|entry| entry.has_members()) else { return false };
-            let known = entry.group.topic_names.iter().filter_map(|name| self.topics.id_of(name.as_str()));
-            let mut replaced = known.filter(|topic| !entry.group.first_partitions.contains_key(topic));
-            replaced.any(|topic| {
+    pub(super) fn rebalance_readers_of_replaced_topics(&mut self, now: Now) -> ClassicEffects {
+        let replaced_topics = |(id, classic): (&GroupId, &ClassicGroup)| {
+            let entry = self.groups.get(id).filter(|entry| entry.has_members())?;
+            let is_read = |topic: &TopicId| {
                 if classic.is_stable() {
-                    classic.assignments(&self.topics).any(|(_, owned)| owned.iter().any(|tp| tp.topic == topic))
+                    classic.assignments(&self.topics).any(|(_, owned)| owned.iter().any(|tp| tp.topic == *topic))
                 } else {
-                    self.classic_topics(id).contains(&topic)
+                    self.classic_topics(id).contains(topic)
                 }
-            })
+            };
+            let known = entry.group.topic_names.iter().filter_map(|name| self.topics.id_of(name.as_str()));
+            let replaced: Vec<TopicId> =
+                known.filter(|topic| !entry.group.first_partitions.contains_key(topic)).filter(is_read).collect();
+            (!replaced.is_empty()).then(|| (id.clone(), replaced))
         };
-        let readers = self.classic.iter().filter(|&(id, classic)| has_old_positions(id, classic));
-        let readers: Vec<GroupId> = readers.map(|(id, _)| id.clone()).collect();
+        let readers: Vec<_> = self.classic.iter().filter_map(replaced_topics).collect();
         let mut all = ClassicEffects::default();
-        for id in readers {
-            let ((), out) = self.with_classic_group(now, &id, |operation| operation.fence_generation());
+        for (id, topics) in readers {
+            let ((), out) = self.with_classic_group(now, &id, |operation| operation.replace_topics(topics));
             all.records.extend(out.records);
             all.replies.extend(out.replies);
         }
         all
+    }
+
+    /// Returns whether a member of the current generation may mean a deleted topic when it commits in `topic`.
+    pub(super) fn is_replaced_in_generation(&self, id: &GroupId, topic: TopicId) -> bool {
+        self.classic.get(id).is_some_and(|classic| classic.replaced_topics.contains(&topic))
+    }
+
+    /// Returns whether the group has members, and none of them subscribes to the topic.
+    pub(super) fn has_left_topic(&self, id: &GroupId, entry: &ReplayedGroup, topic: TopicId) -> bool {
+        if self.classic.get(id).is_some_and(ClassicGroup::has_members) {
+            return !self.classic_topics(id).contains(&topic);
+        }
+        let is_assigned = |member| entry.group.target_of(member).iter().any(|tp| tp.topic == topic);
+        !entry.group.members.is_empty() && !entry.group.members.keys().any(is_assigned)
     }
 
     /// Returns the record that follows from a change of topics, for a consumer group without KIP-848 members. `before`

@@ -57,8 +57,12 @@ impl GroupShard {
             return Err(Error::TooLarge { group: id, found, max });
         }
         let results: Vec<_> = offsets.iter().map(|offset| (offset.partition, self.check_offset(offset))).collect();
-        let taken = offsets.iter().zip(&results).filter(|(_, (_, result))| result.is_ok());
-        let partitions: Vec<_> = taken.clone().map(|(taken, _)| taken.partition).collect();
+        // A position in a deleted topic is dropped, as if it had been committed just before the deletion. An error would
+        // make clients give up their positions in the other topics too.
+        let is_outdated = |tp: &TopicPartition| transaction.is_none() && self.is_replaced_in_generation(&id, tp.topic);
+        let taken = offsets.iter().zip(&results).filter(|(_, (tp, result))| result.is_ok() && !is_outdated(tp));
+        let taken: Vec<_> = taken.map(|(taken, _)| taken).collect();
+        let partitions: Vec<_> = taken.iter().map(|taken| taken.partition).collect();
         let mut marks = self.moved_marks(&id, partitions.iter().copied());
         // These records take effect immediately, but compaction would remove those of an aborted transaction.
         if transaction.is_none() {
@@ -66,7 +70,7 @@ impl GroupShard {
             marks.extend(entry.start_tombstones(&id, &partitions));
         }
         let records =
-            taken.map(|(taken, _)| record::offset(&id, &taken.partition, Some(&committed_offset(taken, now.wall))));
+            taken.iter().map(|taken| record::offset(&id, &taken.partition, Some(&committed_offset(taken, now.wall))));
         let write = Write {
             transaction_of: transaction.map(|transaction| transaction.producer),
             records: records.chain(marks).collect(),
@@ -122,7 +126,10 @@ impl GroupShard {
         };
         let added_later = match &partitions {
             Some(named) => named.iter().filter(|tp| entry.group.was_added_later(tp)).copied().collect(),
-            None => entry.group.first_partitions.iter().flat_map(added_to).collect(),
+            None => {
+                let added = entry.group.first_partitions.iter().filter(|&noted| added_to(noted).next().is_some());
+                added.filter(|(topic, _)| !self.has_left_topic(id, entry, **topic)).flat_map(added_to).collect()
+            }
         };
         let named = partitions.as_deref().unwrap_or_default();
         let (empty_starts, without_start) = (entry.earlier_starts(named), self.without_start(entry, named));

@@ -310,7 +310,7 @@ impl GroupShard {
 
     /// Adapts all groups to the current topics. `before` are the earlier ones, if this coordinator knows them.
     fn follow_topics(&mut self, now: Now, before: Option<&Topics>) -> GroupEffects {
-        let mut out = self.fence_readers_of_replaced_topics(now);
+        let mut out = self.rebalance_readers_of_replaced_topics(now);
         out.records.extend(self.topic_change_records(before));
         out.into()
     }

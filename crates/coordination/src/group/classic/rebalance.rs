@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use highwater_types::reach::{self, Mark};
-use highwater_types::{MemberChangeKind, MemberId};
+use highwater_types::{MemberChangeKind, MemberId, TopicId};
 
 use super::super::{Response, record};
 use super::state::{InitialDelay, RebalancePhase, WaitingRequest};
@@ -19,16 +19,10 @@ impl ClassicOperation<'_> {
         }
     }
 
-    /// Ends the generation immediately, so that its heartbeats and commits get ILLEGAL_GENERATION. Clients then drop
-    /// their positions, which some keep through a normal rebalance. The members stay, so the next generation waits
-    /// until they have given up their partitions.
-    pub(in super::super) fn fence_generation(&mut self) {
-        // A member that is joining may lack the protocol, which every member of a generation has to support.
-        if self.group.members.values().all(|member| member.supports(&self.group.protocol)) {
-            self.group.generation += 1;
-            self.out.records.push(record::group(self.id, self.group.generation, None));
-            self.rebalance();
-        }
+    /// Starts a rebalance after which the members ask for their offsets in these topics, which have replaced others.
+    pub(in super::super) fn replace_topics(&mut self, topics: Vec<TopicId>) {
+        self.group.replaced_topics.extend(topics);
+        self.rebalance();
     }
 
     /// Starts a rebalance, in which every member has to join again.
@@ -113,6 +107,7 @@ impl ClassicOperation<'_> {
         }
         self.timers.set(self.id, Timer::Join, None);
         self.group.generation += 1;
+        self.group.replaced_topics.clear();
         self.group.must_rejoin = false;
         self.group.new_members.clear();
         self.group.protocol = self.group.elect_protocol();

@@ -120,6 +120,8 @@ pub(in super::super) struct ClassicGroup {
     pub(super) must_rejoin: bool,
     /// When this coordinator learned of the current assignment (as `Now::elapsed`): from the leader or from the log.
     pub(super) assignment_known_since: Duration,
+    /// The topics that were created again during this generation. Members may have positions in their predecessors.
+    pub(in super::super) replaced_topics: BTreeSet<TopicId>,
 }
 
 impl ClassicGroup {
@@ -151,6 +153,7 @@ impl ClassicGroup {
             promised_ids: BTreeSet::new(),
             must_rejoin: stored.must_rejoin,
             assignment_known_since: Duration::ZERO,
+            replaced_topics: BTreeSet::new(),
         }
     }
 

@@ -259,7 +259,7 @@ fn no_empty_start_is_stored_before_the_upgrade_is_finalized() {
 }
 
 #[test]
-fn a_classic_generation_is_fenced_once_when_its_topic_is_created_again() {
+fn a_classic_group_rebalances_and_drops_old_positions_when_its_topic_is_created_again() {
     for fails_over in [false, true] {
         let mut world = World::new();
         world.change_topics(topic_of(4).with_feature_level(FeatureLevel::V0_8));
@@ -274,10 +274,34 @@ fn a_classic_generation_is_fenced_once_when_its_topic_is_created_again() {
         } else {
             world.change_topics(topics);
         }
-        assert_eq!(world.beat(&member("a"), 1), Err(ErrorCode::IllegalGeneration), "{fails_over}");
-        assert_eq!(world.commit(Some((&member("a"), 1)), 20), Err(ErrorCode::IllegalGeneration), "{fails_over}");
-        assert_eq!(world.state(), "PreparingRebalance");
-        world.load();
-        assert_eq!((world.shard.group(&group()).epoch, world.added_later()), (2, vec![0, 1]), "{fails_over}");
+        assert_eq!(world.beat(&member("a"), 1), Err(ErrorCode::RebalanceInProgress), "{fails_over}");
+        let partition = TopicPartition::new(TopicId::from_u128(2), PartitionId::new(0));
+        let (offset, leader_epoch) = (Offset::new(20), LeaderEpoch::NONE);
+        let offsets = vec![OffsetCommit { partition, offset, leader_epoch, metadata: String::new() }];
+        let member = Some((member("a"), MemberEpoch::new(1)));
+        world
+            .ask(Request::CommitOffsets { group: group(), member, instance: None, offsets, transaction: None })
+            .unwrap();
+        assert!(world.shard.groups()[&group()].offsets.is_empty(), "{fails_over}");
+        assert_eq!(world.added_later(), [0, 1], "{fails_over}");
     }
+}
+
+#[test]
+fn a_fetch_of_all_offsets_leaves_out_a_topic_that_the_members_do_not_read() {
+    let mut world = with_stopped_consumer("only offsets", FeatureLevel::V0_8);
+    let [old, new] = [("topic", 2), ("other", 3)].map(|(name, id)| {
+        (TopicId::from_u128(id), TopicInfo { name: TopicName::new(name).unwrap(), racks: vec![Vec::new(); 2] })
+    });
+    world.change_topics(Topics::new([old, new]).with_feature_level(FeatureLevel::V0_8));
+    let listed = |world: &mut World| {
+        let request = Request::FetchOffsets { group: group(), partitions: None, require_stable: false, member: None };
+        let Ok(Response::Offsets { added_later, .. }) = world.ask(request) else { panic!() };
+        added_later.len()
+    };
+    assert_eq!(listed(&mut world), 2);
+    let subscription =
+        crate::group::Subscription { topics: ["other".to_owned()].into(), pattern: String::new() }.into();
+    world.ask(Request::Heartbeat(crate::group::Heartbeat { subscription, ..other_beat(0) })).unwrap();
+    assert_eq!(listed(&mut world), 0);
 }
