@@ -223,10 +223,12 @@ impl Clock {
     }
 }
 
-/// A client inside the broker stamps records as the broker does.
+/// A client inside the broker stamps records as the broker does, but not far ahead of the cluster's time. Their leader
+/// may be another broker, which would reject them.
 impl WallClock for Clock {
     fn now_ms(&self) -> i64 {
-        self.timestamp().get()
+        let times = self.wall_times();
+        times.timestamp.min(times.arrival).get()
     }
 }
 
@@ -266,6 +268,12 @@ mod tests {
         assert_eq!(times(FAST, confirmed(NOW, NOW)), [FAST, NOW + 60_000, NOW]);
         assert_eq!(times(SLOW, confirmed(SLOW, NOW)), [SLOW, NOW, SLOW]);
         assert_eq!(times(NOW, confirmed(NOW, FAST)), [NOW, FAST, NOW]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_inside_a_broker_with_a_wrong_clock_stamps_the_cluster_s_time() {
+        let stamps = [SLOW, FAST].map(|own| clock_after(own, &[confirmed(NOW, NOW)]).now_ms());
+        assert_eq!(stamps, [NOW, NOW + 60_000]);
     }
 
     #[tokio::test(start_paused = true)]

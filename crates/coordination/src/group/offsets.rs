@@ -57,8 +57,8 @@ impl GroupShard {
             return Err(Error::TooLarge { group: id, found, max });
         }
         let results: Vec<_> = offsets.iter().map(|offset| (offset.partition, self.check_offset(offset))).collect();
-        // A position in a deleted topic is dropped, as if it had been committed just before the deletion. An error would
-        // make clients give up their positions in the other topics too.
+        // A position in a deleted topic is dropped, as if it had been committed just before the deletion. An error
+        // would make clients give up their positions in the other topics too.
         let is_outdated = |tp: &TopicPartition| transaction.is_none() && self.is_replaced_in_generation(&id, tp.topic);
         let taken = offsets.iter().zip(&results).filter(|(_, (tp, result))| result.is_ok() && !is_outdated(tp));
         let taken: Vec<_> = taken.map(|(taken, _)| taken).collect();

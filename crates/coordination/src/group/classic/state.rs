@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use highwater_types::{Generation, GroupId, InstanceId, MemberId, words};
+use highwater_types::{Generation, GroupId, InstanceId, MemberId, TopicId, words};
 
 use super::super::Error;
 use super::{JoinReply, JoinRequest, JoinedMember, Protocol, SyncReply};
