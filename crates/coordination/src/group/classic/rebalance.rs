@@ -6,7 +6,7 @@ use bytes::Bytes;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{MemberChangeKind, MemberId, TopicId};
 
-use super::super::{Response, record};
+use super::super::Response;
 use super::state::{InitialDelay, RebalancePhase, WaitingRequest};
 use super::{ClassicOperation, Timer};
 
