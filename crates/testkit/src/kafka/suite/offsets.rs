@@ -16,6 +16,9 @@ use crate::workloads::Fallible;
 
 /// The backoff of the producers. A call that takes less has not sent a request again after losing its response.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+/// The committed numbers lie beyond the end of the log. Without a leader epoch, a topic that was created again would
+/// reject them as positions in its predecessor.
+const NEWEST_EPOCH: i32 = i32::MAX;
 
 /// Offsets that were sent to an open transaction.
 pub(super) struct SentOffsets {
@@ -105,7 +108,7 @@ impl App {
         let mut is_committed = false;
         if producer.begin().is_ok() {
             let number = self.number();
-            let at = Position { offset: number.into(), epoch: -1 };
+            let at = Position { offset: number.into(), epoch: NEWEST_EPOCH };
             let offsets = (0..(self.partitions().end - 1).max(1)).map(|partition| (partition, at)).collect();
             let commit = observer.record_commit(number.into(), false, &offsets);
             let sent = self.send_offsets(producer, commit, &offsets, Identity::nobody()).await;
@@ -124,7 +127,7 @@ impl App {
     async fn watch(&self, observer: &Coordinator) -> Option<Offsets> {
         let since = self.history().now();
         let number = self.number();
-        let barrier = [(self.partitions().end - 1, Position { offset: number.into(), epoch: -1 })].into();
+        let barrier = [(self.partitions().end - 1, Position { offset: number.into(), epoch: NEWEST_EPOCH })].into();
         match observer.commit(number.into(), &Identity::nobody(), &barrier).await {
             Ok(()) => return self.fetch_offsets(observer, since).await,
             Err(Failure::Error(error)) => _ = observer.react(Api::OffsetCommit, error),
