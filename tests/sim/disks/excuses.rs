@@ -47,7 +47,10 @@ impl DiskWatch {
         }
         let has_timeout = self.topic(partition).config().unclean_election != UncleanElection::None;
         let can_win = |id| has_timeout && !is_gone(id) && state.condition(id) == ReplicaCondition::default();
-        state.candidates().any(is_gone) && !state.candidates().any(can_win)
+        // Brokers that crash while a topic is created have no log of it. Only a disk that is gone may then have one.
+        let has_no_log = state.candidates().all(|id| state.lost_storage(id).is_some());
+        let waits_for_disk = has_no_log && !has_timeout && !state.missing_replicas().is_empty();
+        waits_for_disk || (state.candidates().any(is_gone) && !state.candidates().any(can_win))
     }
 
     /// Notes that the partition has had `state` up to now. The replica's availability can only end an excuse, so a
