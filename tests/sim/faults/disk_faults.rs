@@ -3,7 +3,7 @@
 //! Such a fault is skipped if the guarantees or the guides do not promise that the cluster survives it: if it would
 //! exceed the fault model (except in reckless seeds), or if an operator must not do it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -36,6 +36,8 @@ pub struct DiskFaults {
     watch: SharedDiskWatch,
     displaced: BTreeMap<BrokerId, Displaced>,
     unmounts: usize,
+    /// The brokers whose `meta.json` has had a bad block. Another broker would take such a disk for its own.
+    unnamed: BTreeSet<BrokerId>,
     /// The brokers whose disks were copied, each with the harm of putting its copy back.
     copied: BTreeMap<BrokerId, Harm>,
     /// The controller whose store was copied, and the metadata at that time.
@@ -44,7 +46,16 @@ pub struct DiskFaults {
 
 impl DiskFaults {
     pub fn new(world: World, nodes: Nodes, watch: SharedDiskWatch) -> Self {
-        Self { world, nodes, watch, displaced: BTreeMap::new(), unmounts: 0, copied: BTreeMap::new(), backup: None }
+        Self {
+            world,
+            nodes,
+            watch,
+            displaced: BTreeMap::new(),
+            unmounts: 0,
+            unnamed: BTreeSet::new(),
+            copied: BTreeMap::new(),
+            backup: None,
+        }
     }
 
     /// Injects the fault if it is one of this module. `is_down`: faults keep its host down.
@@ -190,11 +201,14 @@ impl DiskFaults {
         self.flip_bit(host, &file, byte, rng.below(8) as u8)
     }
 
-    fn hit_file(&self, host: &str, seed: u64) -> Injected {
-        let (_, disk) = self.own_disk(host)?;
+    fn hit_file(&mut self, host: &str, seed: u64) -> Injected {
+        let (id, disk) = self.own_disk(host)?;
         let rng = Rng::new(seed, "file");
         let (file, byte) = corruption::draw_byte(&disk, &rng).ok_or("its files are empty")?;
         let is_removed = rng.chance(50);
+        if !is_removed && file.ends_with("meta.json") {
+            self.unnamed.insert(id);
+        }
         let owner = file.parent().and_then(partition_of);
         let hit = |disk: &SimDisk| {
             tracing::info!(host, file = %file.display(), byte, is_removed, "a file goes bad");
@@ -261,6 +275,7 @@ impl DiskFaults {
         let disks = [self.own_disk(a)?, self.own_disk(b)?];
         let has_owner = |disk: &SimDisk| disk.files_in(Path::new(DATA_DIRS[0]), View::Cached).contains_key("meta.json");
         require(disks.iter().all(|(_, disk)| has_owner(disk)), "a disk is empty")?;
+        require(disks.iter().all(|(id, _)| !self.unnamed.contains(id)), "a disk may not name its broker")?;
         let [(one, one_disk), (other, other_disk)] = disks;
         for (id, disk, partner) in [(one, &one_disk, other), (other, &other_disk, one)] {
             disk.sync_all();
