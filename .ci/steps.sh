@@ -148,15 +148,15 @@ hash_inputs() { # step
   # No binary is built from the integration tests of the crates.
   local product=(.cargo Cargo.toml Cargo.lock justfile crates proto ':(exclude,glob)crates/*/tests/**') paths
   case $1 in
-    regressions) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim}) ;;
+    regressions) paths=("${product[@]}" tools/testkit tests/{Cargo.toml,lib.rs,sim}) ;;
     simulation-long | simulation-mirror | scenarios | deliberate-bugs)
-      paths=("${product[@]}" tests/{Cargo.toml,lib.rs,sim,mutations.rs} :^tests/sim/regressions)
+      paths=("${product[@]}" tools/testkit tests/{Cargo.toml,lib.rs,sim,mutations.rs} :^tests/sim/regressions)
       ;;
     model) paths=(.cargo Cargo.toml Cargo.lock justfile crates/{types,security,record,metadata,replication-core}) ;;
-    fuzz) paths=("${product[@]}" fuzz :^crates/testkit) ;;
-    chaos) paths=("${product[@]}" tests/{Cargo.toml,lib.rs,chaos}) ;;
-    progress) paths=("${product[@]}" tests/{install.sh,progress,python,kafka} :^crates/testkit) ;;
-    power-loss) paths=("${product[@]}" tests/{install.sh,power-loss,python} :^crates/testkit) ;;
+    fuzz) paths=("${product[@]}" fuzz) ;;
+    chaos) paths=("${product[@]}" tools/{testkit,chaos} tests/{Cargo.toml,lib.rs,chaos}) ;;
+    progress) paths=("${product[@]}" tests/{install.sh,progress,python,kafka}) ;;
+    power-loss) paths=("${product[@]}" tests/{install.sh,power-loss,python}) ;;
     kafka | kubernetes | chart | containers | console | from-source) paths=(. :^tests/{sim,mutations.rs} :^fuzz) ;;
     *) paths=(.) ;;
   esac

@@ -504,7 +504,7 @@ fn every_trap_and_guarantee_that_the_code_refers_to_is_documented() {
         })
         .collect();
     let mut missing = BTreeSet::new();
-    for directory in ["crates", "fuzz", "tests"] {
+    for directory in ["crates", "fuzz", "tests", "tools"] {
         for_each_text(&root.join(directory), &mut |path, text| {
             let unknown = words(text).flat_map(references).filter(|number| !documented.contains(number));
             missing.extend(unknown.map(|number| format!("{number}, in {}", path.display())));

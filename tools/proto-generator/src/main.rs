@@ -10,7 +10,7 @@ use std::path::Path;
 use prost::Message as _;
 
 const PROTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto");
-const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/src/generated");
+const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/proto/src/generated");
 
 fn main() -> Result<(), Box<dyn Error>> {
     generate(Path::new(GENERATED))
