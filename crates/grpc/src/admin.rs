@@ -65,7 +65,7 @@ fn topic_configs<'a>(
 
 /// Returns the keys under which a topic stores these configs.
 fn stored_keys(keys: &[String]) -> Result<BTreeSet<String>, Status> {
-    keys.iter().map(|key| Ok(kafka_topic_config(key).map_err(invalid_config)?.stored_key().to_owned())).collect()
+    keys.iter().map(|key| Ok(kafka_topic_config(key).map_err(invalid_config)?.stored_key.to_owned())).collect()
 }
 
 fn invalid_config(error: KafkaConfigError) -> Status {

@@ -94,8 +94,8 @@ pub use leadership::{Leadership, LogSearch, PendingElection, ReplicaLogEnd};
 pub use left_behind::{ACCESS_LEASE, CallOrigin};
 pub use local_log::{Fate, LeaderConfirmation, LeaderCopy, LogExtent, RetiredLog, Retirement};
 pub use mirror::{
-    EPOCHS_ABOVE_SOURCE, MIRRORED_BY_KEY, MIRRORED_CONFIGS, Mirror, MirrorCommand, MirrorState, MirrorUpdate,
-    MissedRecords, SourceTopic, TopicMirror, Writer, check_mirror_name, fence_acl,
+    EPOCHS_ABOVE_SOURCE, MIRRORED_BY_KEY, Mirror, MirrorCommand, MirrorState, MirrorUpdate, MissedRecords, SourceTopic,
+    TopicMirror, Writer, check_mirror_name, fence_acl,
 };
 pub use partition_state::{PartitionState, UncleanReport};
 pub use placement::{DiskFill, PlacementBroker, place};

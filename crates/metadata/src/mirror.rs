@@ -16,33 +16,12 @@ use std::sync::Arc;
 
 use highwater_security::{Acl, Operation, PatternType, Permission, Principal, ResourceType};
 use highwater_types::{
-    ACCEPTS_DEAD_LETTERS_KEY, GroupId, LeaderEpoch, MetadataVersion, Offset, PartitionId, ProducerId, TimestampMs,
-    TopicId, TopicName,
+    GroupId, LeaderEpoch, MetadataVersion, Offset, PartitionId, ProducerId, TimestampMs, TopicId, TopicName,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::image::{ClusterImage, TopicState};
 use crate::replica_condition::is_default;
-
-/// The topic configs that follow the source until the topic is promoted. The others are about replicas, disks and the
-/// bucket, and so belong to each cluster.
-pub const MIRRORED_CONFIGS: &[&str] = &[
-    "cleanup.policy",
-    "delete.retention.ms",
-    ACCEPTS_DEAD_LETTERS_KEY,
-    "index.interval.bytes",
-    "max.compaction.lag.ms",
-    "max.message.bytes",
-    "message.timestamp.after.max.ms",
-    "message.timestamp.before.max.ms",
-    "message.timestamp.type",
-    "min.cleanable.dirty.ratio",
-    "min.compaction.lag.ms",
-    "retention.bytes",
-    "retention.ms",
-    "segment.bytes",
-    "segment.ms",
-];
 
 /// A read-only topic config that DescribeConfigs returns only if it is asked for by name. Its value is the name of the
 /// topic's mirror, unless the topic is promoted. So another cluster can tell whether this one has the original.
@@ -169,7 +148,7 @@ pub struct SourceTopic {
     pub partitions: u32,
     /// The highest leader epoch of its partitions.
     pub leader_epoch: LeaderEpoch,
-    /// The values of the [`MIRRORED_CONFIGS`]. `None`: they were not asked for.
+    /// The values of the configs that mirrors copy. `None`: they were not asked for.
     pub configs: Option<BTreeMap<String, String>>,
 }
 

@@ -1,12 +1,16 @@
-//! Topic configuration: one table of keys with defaults, allowed values and help, and the parsed form of it.
+//! Topic configs: the types of their values, and what follows from several configs together. `topic.rs` has the table.
 
 pub mod cluster;
 pub(crate) mod kafka;
+pub(crate) mod row;
+mod topic;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::row::ConfigKeyInfo;
+pub use self::topic::{TOPIC_CONFIG_KEYS, TierConfig, TopicConfig};
 use crate::TimestampMs;
 
 /// The size of the largest record batch of any topic, in bytes. Messages between nodes have room for one such batch.
@@ -14,9 +18,6 @@ pub const BATCH_BYTES_MAX: u32 = 64 << 20;
 
 /// The topic config that lets share groups write their dead letters to the topic (KIP-1191).
 pub const ACCEPTS_DEAD_LETTERS_KEY: &str = "errors.deadletterqueue.group.enable";
-
-/// The topic config that limits the time for which expired records stay for queues.
-const QUEUE_WAIT_KEY: &str = "retention.queue.wait.max.ms";
 
 /// The safety with which a replica must have stored a record before it acknowledges it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
@@ -88,24 +89,6 @@ impl CleanupPolicy {
     }
 }
 
-/// The ways in which a topic uses the bucket (KIP-405, KIP-950).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct TierConfig {
-    /// The topic is tiered: its records are uploaded, and old ones may be only in the bucket.
-    pub is_enabled: bool,
-    /// A tiered topic uploads nothing, and ignores its local retention. Its objects are read until they expire.
-    pub is_paused: bool,
-    /// The age in milliseconds from which uploaded segments leave the disks. `None`: only `retention.ms` counts.
-    pub local_retention_ms: Option<u64>,
-    /// The size of a replica in bytes above which uploaded segments leave its disk. `None`: only `retention.bytes`
-    /// counts.
-    pub local_retention_bytes: Option<u64>,
-    /// Snapshots may be disabled although that deletes them from the bucket.
-    pub deletes_on_disable: bool,
-    /// The topic is not tiered, and is uploaded as a whole at intervals.
-    pub is_backed_up: bool,
-}
-
 impl TierConfig {
     /// Returns whether new records are uploaded to the tier.
     pub const fn uploads(self) -> bool {
@@ -117,93 +100,6 @@ impl TierConfig {
     }
 }
 
-/// The effective configuration of a topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TopicConfig {
-    pub durability: Durability,
-    /// The number of replicas that must be in sync for `acks=all`. Its effect is capped at the replication
-    /// factor; see [`TopicConfig::min_insync_effective`].
-    pub min_insync_replicas: u32,
-    /// The age in milliseconds from which segments are deleted. `None`: never by age.
-    pub retention_ms: Option<u64>,
-    /// The size of a partition in bytes above which its oldest segments are deleted. `None`: no limit.
-    pub retention_bytes: Option<u64>,
-    /// The most milliseconds beyond `retention_ms` for which records stay that a queue has not finished. `None`: no
-    /// limit.
-    pub queue_wait_ms_max: Option<u64>,
-    pub cleanup_policy: CleanupPolicy,
-    /// An earlier `cleanup.policy` of the topic has compacted it. No config sets this: the metadata remembers it.
-    pub was_compacted: bool,
-    /// How long compaction keeps tombstones, in milliseconds, so that readers can see that a key was deleted.
-    pub delete_retention_ms: u64,
-    /// Compaction leaves records alone that are younger than this, in milliseconds.
-    pub compaction_lag_ms_min: u64,
-    /// Records older than this, in milliseconds, are compacted whatever `dirty_millionths_min` says. `None`: no
-    /// limit.
-    pub compaction_lag_ms_max: Option<u64>,
-    /// The dirty part of a log from which it is compacted, in millionths of its size. 500,000 is one half.
-    pub dirty_millionths_min: u32,
-    pub segment_bytes: u64,
-    pub segment_ms: u64,
-    /// The largest record batch that the leader accepts, in bytes, compressed as it was sent.
-    pub max_message_bytes: u32,
-    pub index_interval_bytes: u32,
-    pub timestamp_type: TimestampType,
-    /// The most milliseconds by which a record's timestamp may lie before the leader's time. `None`: no limit.
-    pub timestamp_before_ms_max: Option<u64>,
-    /// The most milliseconds by which a record's timestamp may lie after the leader's time. `None`: no limit.
-    pub timestamp_after_ms_max: Option<u64>,
-    pub unclean_election: UncleanElection,
-    /// Share groups may write their dead letters to this topic.
-    pub accepts_dead_letters: bool,
-    pub tier: TierConfig,
-}
-
-impl Default for TopicConfig {
-    fn default() -> Self {
-        Self {
-            durability: Durability::Sync,
-            min_insync_replicas: 2,
-            retention_ms: Some(7 * 24 * 3600 * 1000),
-            retention_bytes: None,
-            queue_wait_ms_max: None,
-            cleanup_policy: CleanupPolicy::Delete,
-            was_compacted: false,
-            delete_retention_ms: 24 * 3600 * 1000,
-            compaction_lag_ms_min: 0,
-            compaction_lag_ms_max: None,
-            dirty_millionths_min: 500_000,
-            segment_bytes: 256 << 20,
-            segment_ms: 7 * 24 * 3600 * 1000,
-            max_message_bytes: 1 << 20,
-            index_interval_bytes: 16 << 10,
-            timestamp_type: TimestampType::CreateTime,
-            timestamp_before_ms_max: None,
-            timestamp_after_ms_max: Some(3600 * 1000),
-            unclean_election: UncleanElection::None,
-            accepts_dead_letters: false,
-            tier: TierConfig::default(),
-        }
-    }
-}
-
-/// A row of the table of topic configs.
-#[derive(Debug, Clone, Copy)]
-pub struct ConfigKeyInfo {
-    pub key: &'static str,
-    pub default: &'static str,
-    pub allowed: &'static str,
-    pub help: &'static str,
-}
-
-impl ConfigKeyInfo {
-    /// Returns the default in a topic that has `overrides`. Dead letters do not expire: they wait for a redrive.
-    pub fn default_with(&self, overrides: &BTreeMap<String, String>) -> &'static str {
-        let has_dead_letters = || overrides.get(ACCEPTS_DEAD_LETTERS_KEY).is_some_and(|value| value == "true");
-        if self.key == "retention.ms" && has_dead_letters() { "-1" } else { self.default }
-    }
-}
-
 /// The reason why a topic config was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
@@ -211,73 +107,6 @@ pub enum ConfigError {
     UnknownKey { key: String },
     #[error("topic config {key}={value:?} is not allowed: {allowed}")]
     BadValue { key: &'static str, value: String, allowed: &'static str },
-}
-
-macro_rules! topic_config_keys {
-    ($($key:literal, $default:literal, $allowed:literal, $help:literal;)*) => {
-        /// All topic configs, with default, allowed values and help.
-        pub const TOPIC_CONFIG_KEYS: &[ConfigKeyInfo] = &[
-            $(ConfigKeyInfo { key: $key, default: $default, allowed: $allowed, help: $help },)*
-        ];
-    };
-}
-
-topic_config_keys! {
-    "durability", "sync", "sync or replicated",
-        "when a replica acknowledges a record: after fsync (sync), or once it is in the page cache (replicated)";
-    "min.insync.replicas", "2", "a whole number from 1 to 32",
-        "minimum ISR size for writes with acks=all; capped at the replication factor";
-    "retention.ms", "604800000", "-1 (forever) or a whole number of milliseconds",
-        "a segment is deleted once its newest timestamp and the arrival of its last record have this age";
-    "retention.bytes", "-1", "-1 (no limit) or a whole number of bytes",
-        "the oldest segments are deleted while a partition is larger than this";
-    "retention.queue.wait.max.ms", "-1", "-1 (no limit) or a whole number of milliseconds",
-        "how long beyond retention.ms a segment stays while a queue has not finished its records";
-    "cleanup.policy", "delete", "delete, compact, compact,delete or empty",
-        "delete: segments are deleted by age and size; compact: the newest record of each key is retained; \
-         empty: all records are retained";
-    "delete.retention.ms", "86400000", "a whole number of milliseconds",
-        "retention of tombstones in a compacted topic";
-    "min.compaction.lag.ms", "0", "a whole number of milliseconds",
-        "minimum age of a record before it can be compacted";
-    "max.compaction.lag.ms", "-1", "-1 (no limit) or a whole number of milliseconds from 1",
-        "age at which records are compacted regardless of min.cleanable.dirty.ratio";
-    "min.cleanable.dirty.ratio", "0.5", "a number from 0 to 1",
-        "a log is compacted once this fraction of it is dirty (not compacted yet)";
-    "segment.bytes", "268435456", "a whole number of bytes from 1024 to 2147483647",
-        "size at which a new segment is rolled";
-    "segment.ms", "604800000", "a whole number of milliseconds from 1",
-        "age at which a new segment is rolled";
-    "max.message.bytes", "1048576", "a whole number of bytes from 1024 to 2147483647",
-        "maximum size of a record batch, after compression; capped at 64 MiB";
-    "index.interval.bytes", "16384", "a whole number of bytes from 0 to 2147483647",
-        "log bytes between two index entries; clamped to between 1 KiB and 16 MiB";
-    "message.timestamp.type", "CreateTime", "CreateTime or LogAppendTime",
-        "CreateTime: records have the producer's time; LogAppendTime: the leader's";
-    "message.timestamp.before.max.ms", "-1", "-1 (no limit) or a whole number of milliseconds",
-        "timestamps further in the past are rejected; ignored with LogAppendTime";
-    "message.timestamp.after.max.ms", "3600000", "-1 (no limit) or a whole number of milliseconds",
-        "timestamps further in the future are rejected; ignored with LogAppendTime";
-    "unclean.leader.election", "none", "none, balanced or proactive",
-        "whether a replica that was out of sync can lead if no other can: only if all in-sync logs are corrupt \
-         (none), once the others had time to return (balanced), immediately (proactive)";
-    "errors.deadletterqueue.group.enable", "false", "true or false",
-        "whether this topic accepts dead letters from queues, and rejects records from clients; its name must also \
-         begin with \"dlq.\"; makes -1 the default of retention.ms";
-    "remote.storage.enable", "false", "true or false",
-        "whether records are uploaded to the bucket (tiered storage); not for compacted topics";
-    "local.retention.ms", "-2", "-2 or -1 (as retention.ms), or a whole number of milliseconds",
-        "with remote.storage.enable: an uploaded segment is deleted locally once it has this age, counted as for \
-         retention.ms";
-    "local.retention.bytes", "-2", "-2 or -1 (as retention.bytes), or a whole number of bytes",
-        "with remote.storage.enable: the oldest uploaded segments are deleted locally while a replica exceeds this \
-         size";
-    "remote.log.copy.disable", "false", "true or false",
-        "with remote.storage.enable: pauses uploads and local retention; records in the bucket stay until they expire";
-    "remote.log.delete.on.disable", "false", "true or false",
-        "whether backup.enable may be set to false, which deletes the snapshots in the bucket";
-    "backup.enable", "false", "true or false",
-        "whether snapshots of the whole topic are uploaded to the bucket; for compacted topics";
 }
 
 impl TopicConfig {
@@ -357,73 +186,7 @@ impl TopicConfig {
             return kafka::check_noted_config(key, value);
         };
         let bad = || ConfigError::BadValue { key: info.key, value: value.to_owned(), allowed: info.allowed };
-        let number = |min: u64, max: u64| value.parse::<u64>().ok().filter(|n| (min..=max).contains(n)).ok_or_else(bad);
-        let optional = || if value == "-1" { Ok(None) } else { number(0, i64::MAX as u64).map(Some) };
-        match key {
-            "durability" => {
-                self.durability = match value {
-                    "sync" => Durability::Sync,
-                    "replicated" => Durability::Replicated,
-                    _ => return Err(bad()),
-                }
-            }
-            "min.insync.replicas" => self.min_insync_replicas = number(1, 32)? as u32,
-            "retention.ms" => self.retention_ms = optional()?,
-            "retention.bytes" => self.retention_bytes = optional()?,
-            QUEUE_WAIT_KEY => self.queue_wait_ms_max = optional()?,
-            "cleanup.policy" => {
-                self.cleanup_policy = match value {
-                    "delete" => CleanupPolicy::Delete,
-                    "compact" => CleanupPolicy::Compact,
-                    "compact,delete" | "delete,compact" => CleanupPolicy::CompactAndDelete,
-                    "" => CleanupPolicy::Keep,
-                    _ => return Err(bad()),
-                }
-            }
-            "delete.retention.ms" => self.delete_retention_ms = number(0, i64::MAX as u64)?,
-            "min.compaction.lag.ms" => self.compaction_lag_ms_min = number(0, i64::MAX as u64)?,
-            "max.compaction.lag.ms" => {
-                self.compaction_lag_ms_max = if value == "-1" { None } else { Some(number(1, i64::MAX as u64)?) };
-            }
-            "min.cleanable.dirty.ratio" => {
-                let ratio = value.parse::<f64>().ok().filter(|ratio| (0.0..=1.0).contains(ratio)).ok_or_else(bad)?;
-                self.dirty_millionths_min = (ratio * 1e6).round() as u32;
-            }
-            "segment.bytes" => self.segment_bytes = number(1024, i32::MAX as u64)?,
-            "segment.ms" => self.segment_ms = number(1, i64::MAX as u64)?,
-            "max.message.bytes" => {
-                self.max_message_bytes = (number(1024, i32::MAX as u64)? as u32).min(BATCH_BYTES_MAX)
-            }
-            "index.interval.bytes" => {
-                self.index_interval_bytes = number(0, i32::MAX as u64)?.clamp(1024, 16 << 20) as u32
-            }
-            "message.timestamp.type" => {
-                self.timestamp_type = match value {
-                    "CreateTime" => TimestampType::CreateTime,
-                    "LogAppendTime" => TimestampType::LogAppendTime,
-                    _ => return Err(bad()),
-                }
-            }
-            "message.timestamp.before.max.ms" => self.timestamp_before_ms_max = optional()?,
-            "message.timestamp.after.max.ms" => self.timestamp_after_ms_max = optional()?,
-            "unclean.leader.election" => {
-                self.unclean_election = match value {
-                    "none" => UncleanElection::None,
-                    "balanced" => UncleanElection::Balanced,
-                    "proactive" => UncleanElection::Proactive,
-                    _ => return Err(bad()),
-                }
-            }
-            ACCEPTS_DEAD_LETTERS_KEY => self.accepts_dead_letters = value.parse().map_err(|_| bad())?,
-            "remote.storage.enable" => self.tier.is_enabled = value.parse().map_err(|_| bad())?,
-            "local.retention.ms" => self.tier.local_retention_ms = if value == "-2" { None } else { optional()? },
-            "local.retention.bytes" => self.tier.local_retention_bytes = if value == "-2" { None } else { optional()? },
-            "remote.log.copy.disable" => self.tier.is_paused = value.parse().map_err(|_| bad())?,
-            "remote.log.delete.on.disable" => self.tier.deletes_on_disable = value.parse().map_err(|_| bad())?,
-            "backup.enable" => self.tier.is_backed_up = value.parse().map_err(|_| bad())?,
-            _ => return Err(ConfigError::UnknownKey { key: key.to_owned() }),
-        }
-        Ok(())
+        self.set_field(key, value).or_else(|| self.tier.set_field(key, value)).ok_or_else(bad)
     }
 
     /// Returns the lowest and the highest timestamp that a producer's record may have. `now` is the earliest
@@ -483,7 +246,7 @@ mod tests {
     #[test]
     fn rejects_unknown_keys_and_bad_values_by_name() {
         assert!(one("retention", "1").unwrap_err().to_string().contains("retention.ms"));
-        for info in TOPIC_CONFIG_KEYS {
+        for info in TOPIC_CONFIG_KEYS.iter() {
             let error = one(info.key, "nonsense").unwrap_err().to_string();
             assert!(error.contains(info.key) && error.contains(info.allowed), "{error}");
         }

@@ -33,9 +33,9 @@ pub mod words;
 pub use certificate::{CertificateValidity, PeerCertificate, TlsStatus};
 pub use config::cluster as cluster_config;
 pub use config::kafka::{
-    ConfigSupport, ConfigType, DescribedConfig, KAFKA_TOPIC_CONFIGS, KafkaConfigError, KafkaConfigInfo,
-    ValueTranslation, changed_list, describe_topic_configs, kafka_topic_config, listed_topic_configs,
-    topic_config_is_list, topic_config_is_noted, topic_configs_from_kafka,
+    ConfigSupport, ConfigType, DescribedConfig, KAFKA_TOPIC_CONFIGS, KafkaConfigError, ValueTranslation, changed_list,
+    describe_topic_configs, kafka_topic_config, listed_topic_configs, mirrored_topic_configs, topic_config_is_list,
+    topic_config_is_mirrored, topic_config_is_noted, topic_configs_from_kafka,
 };
 pub use config::{
     ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, CleanupPolicy, ConfigError, ConfigKeyInfo, Durability,

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use highwater_types::share::COPIED_BY_KEY;
-use highwater_types::{LeaderEpoch, MetadataVersion, TimestampMs, TopicId, TopicName};
+use highwater_types::{
+    LeaderEpoch, MetadataVersion, TimestampMs, TopicId, TopicName, mirrored_topic_configs, topic_config_is_mirrored,
+};
 
 use super::topics::{self, ConfigChanges, Growth, TopicSize};
 use super::{Decision, groups, tiers};
@@ -13,8 +15,8 @@ use crate::disks::ClusterDisks;
 use crate::error::CommandError;
 use crate::image::{ClusterImage, TopicState};
 use crate::mirror::{
-    EPOCHS_ABOVE_SOURCE, MIRRORED_CONFIGS, Mirror, MirrorCommand, MirrorState, MirrorUpdate, SourceTopic, TopicMirror,
-    check_mirror_name, fence_acl,
+    EPOCHS_ABOVE_SOURCE, Mirror, MirrorCommand, MirrorState, MirrorUpdate, SourceTopic, TopicMirror, check_mirror_name,
+    fence_acl,
 };
 use crate::partition_state::PartitionState;
 use crate::record::Record;
@@ -144,7 +146,7 @@ pub(super) fn check_altered(image: &ClusterImage, decision: Decision) -> Result<
         let message = format!("topic {} is mirrored, and so is its number of partitions: {advice}", old.name);
         return Err(CommandError::InvalidPartitionCount { message });
     }
-    match MIRRORED_CONFIGS.iter().find(|key| old.configs.get(**key) != new.configs.get(**key)) {
+    match mirrored_topic_configs().find(|key| old.configs.get(*key) != new.configs.get(*key)) {
         Some(key) => Err(topics::invalid_config(format!("topic {} is mirrored, and so is {key}: {advice}", old.name))),
         None => Ok(decision),
     }
@@ -442,7 +444,7 @@ impl MirrorDecision<'_> {
             }
             // What the operator has set here, such as tiered storage, also holds for the new copy.
             let mut own = old.configs.clone();
-            own.retain(|key, _| !MIRRORED_CONFIGS.contains(&key.as_str()) && !old.defaulted.contains(key));
+            own.retain(|key, _| !topic_config_is_mirrored(key) && !old.defaulted.contains(key));
             source.configs.get_or_insert_default().extend(own);
             cut_over_failure.clone_from(&mirror.cut_over_failure);
             self.delete_topic(name)?;

@@ -5,10 +5,10 @@ use std::fmt;
 
 use futures::future::try_join_all;
 use highwater_kafka_client::{Metadata, TopicMetadata, text};
-use highwater_metadata::{MIRRORED_BY_KEY, MIRRORED_CONFIGS, SourceTopic, TopicState};
+use highwater_metadata::{MIRRORED_BY_KEY, SourceTopic, TopicState};
 use highwater_types::{
     BATCH_BYTES_MAX, ConfigSupport, LeaderEpoch, PartitionId, TopicId, TopicName, kafka_topic_config,
-    topic_configs_from_kafka, words,
+    topic_config_is_mirrored, topic_configs_from_kafka, words,
 };
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
@@ -119,11 +119,11 @@ pub(crate) fn source_topic(metadata: &Metadata, name: &str) -> Result<SourceTopi
 /// The configs of a topic at the source.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct SourceConfigs {
-    /// The effective values of the [`MIRRORED_CONFIGS`]. A default of the source's brokers is no default here.
+    /// The effective values of the mirrored configs. A default of the source's brokers is no default here.
     pub copied: BTreeMap<String, String>,
     /// The configs that are set on the topic and not copied, as `key=value` with the reason.
     pub not_copied: Vec<String>,
-    /// The [`MIRRORED_CONFIGS`] whose values this cluster does not support, as `key=value`.
+    /// The mirrored configs whose values this cluster does not support, as `key=value`.
     pub unsupported: Vec<String>,
 }
 
@@ -135,7 +135,7 @@ impl SourceConfigs {
             let (key, Some(value)) = (entry.name.as_str(), entry.value.as_deref()) else { continue };
             let mut leave_out =
                 |why: &str| configs.not_copied.push(format!("{} ({why})", quoted(&format!("{key}={value}"))));
-            if MIRRORED_CONFIGS.contains(&key) {
+            if topic_config_is_mirrored(key) {
                 let is_set = SET_ON_RESOURCE.contains(&entry.config_source);
                 if key == "max.message.bytes" && is_set && value.parse().is_ok_and(|bytes: u32| bytes > BATCH_BYTES_MAX)
                 {
@@ -150,9 +150,9 @@ impl SourceConfigs {
             } else if key == "message.format.version" && value.starts_with("0.") && !value.starts_with("0.11") {
                 leave_out("records in this format stop the topic: raise it at the source");
             } else if SET_ON_RESOURCE.contains(&entry.config_source) {
-                leave_out(match kafka_topic_config(key).map(|info| info.support) {
-                    Ok(ConfigSupport::Honoured { .. }) => "each cluster has its own value",
-                    Ok(ConfigSupport::Noted { why, .. }) => why,
+                leave_out(match kafka_topic_config(key) {
+                    Ok(info) if info.support == ConfigSupport::Honoured => "each cluster has its own value",
+                    Ok(info) => info.help,
                     Err(_) => "not supported",
                 });
             }

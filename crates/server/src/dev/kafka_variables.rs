@@ -10,8 +10,7 @@ use std::path::Path;
 use highwater_kafka_server::setting_of_broker_config;
 use highwater_settings::{BrokerSettings, Config, Listeners, RawValue, SETTINGS, Setting, SettingValue as _};
 use highwater_types::HostPort;
-use highwater_types::cluster_config::{self, AUTO_CREATE_KEY, TOPIC_DEFAULTS};
-use highwater_types::share::GROUP_DEFAULTS;
+use highwater_types::cluster_config::{self, AUTO_CREATE_KEY};
 
 use super::{ALL_ADDRESSES, LOOPBACK};
 use crate::config::{GivenSetting, Origin};
@@ -140,7 +139,7 @@ impl Translation {
             "log.dirs" | "log.dir" => self.set_directories(variable),
             "offsets.retention.minutes" => self.set("broker.offsets_retention_ms", format!("{value}m"), variable),
             AUTO_CREATE_KEY => self.set("kafka.auto_create_topics", value.to_ascii_lowercase(), variable),
-            _ if TOPIC_DEFAULTS.iter().chain(GROUP_DEFAULTS).any(|(known, _)| *known == key) => {
+            _ if cluster_config::defaults().any(|(known, _)| known == key) => {
                 let value = cluster_config::normalize(key, value).map_err(|what| variable.error(&what))?;
                 self.defaults.insert(key.to_owned(), value);
             }

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::kafka::{ConfigType, DescribedConfig, describe_topic_configs, kafka_topic_config, topic_configs_from_kafka};
-use crate::share::{GROUP_DEFAULTS, group_config, normalize_group_config};
+use super::ConfigKeyInfo;
+use super::kafka::{ConfigType, DescribedConfig, KAFKA_TOPIC_CONFIGS, topic_configs_from_kafka};
+use crate::share::{GROUP_CONFIG_KEYS, normalize_group_config};
 
 /// Overrides the setting `kafka.auto_create_topics` of all brokers.
 pub const AUTO_CREATE_KEY: &str = "auto.create.topics.enable";
@@ -18,38 +19,58 @@ pub const PARTITIONS_KEY: &str = "num.partitions";
 /// Overrides the setting `controller.default_replication_factor` of all controllers.
 pub const REPLICATION_FACTOR_KEY: &str = "default.replication.factor";
 
-/// The cluster configs that are defaults for topics, each with its topic config.
-pub const TOPIC_DEFAULTS: &[(&str, &str)] = &[
-    ("compression.type", "compression.type"),
-    ("durability", "durability"),
-    ("log.cleaner.delete.retention.ms", "delete.retention.ms"),
-    ("log.cleaner.max.compaction.lag.ms", "max.compaction.lag.ms"),
-    ("log.cleaner.min.cleanable.ratio", "min.cleanable.dirty.ratio"),
-    ("log.cleaner.min.compaction.lag.ms", "min.compaction.lag.ms"),
-    ("log.cleanup.policy", "cleanup.policy"),
-    ("log.index.interval.bytes", "index.interval.bytes"),
-    ("log.local.retention.bytes", "local.retention.bytes"),
-    ("log.local.retention.ms", "local.retention.ms"),
-    ("log.message.timestamp.after.max.ms", "message.timestamp.after.max.ms"),
-    ("log.message.timestamp.before.max.ms", "message.timestamp.before.max.ms"),
-    ("log.message.timestamp.type", "message.timestamp.type"),
-    ("log.retention.bytes", "retention.bytes"),
-    ("log.retention.ms", "retention.ms"),
-    ("log.roll.ms", "segment.ms"),
-    ("log.segment.bytes", "segment.bytes"),
-    ("message.max.bytes", "max.message.bytes"),
-    ("min.insync.replicas", "min.insync.replicas"),
-    ("unclean.leader.election.enable", "unclean.leader.election.enable"),
+/// The cluster configs that are not defaults for topics or groups. Those are the `cluster_key` of their config's row.
+///
+/// An `Int` must be positive. For any other type, `allowed` lists the values. A config without a `default` overrides
+/// one of the [`OverriddenSettings`].
+pub const CLUSTER_CONFIG_KEYS: &[ConfigKeyInfo] = &[
+    ConfigKeyInfo {
+        allowed: "true, false",
+        remark: "Overrides the setting `kafka.auto_create_topics`. A topic is created when a Kafka client asks for \
+            that, when a gRPC client writes to it, or when a gRPC client reads it without a group. The user needs \
+            `Create`",
+        ..ConfigKeyInfo::new(AUTO_CREATE_KEY, ConfigType::Boolean, "whether a topic is created on its first use")
+    },
+    ConfigKeyInfo {
+        allowed: "a positive whole number",
+        remark: "Overrides the setting `controller.default_replication_factor`, for new topics",
+        ..ConfigKeyInfo::new(REPLICATION_FACTOR_KEY, ConfigType::Int, "default replication factor of a new topic")
+    },
+    ConfigKeyInfo {
+        default: "false",
+        allowed: "true, false",
+        remark: "Pauses retention, compaction and the deletion of objects. The controllers set it [after a restore of \
+            the metadata](../runbooks/deletion-paused.md). Unsetting it asks no further question",
+        ..ConfigKeyInfo::new(DELETION_PAUSED_KEY, ConfigType::Boolean, "whether retention and compaction are paused")
+    },
+    ConfigKeyInfo {
+        allowed: "error, warn, info, debug, trace",
+        remark: "`error`, `warn`, `info`, `debug` or `trace`, for all brokers and controllers. It reverts after 15 \
+            minutes, or after `--for`. The audit log stays on",
+        ..ConfigKeyInfo::new(LOG_LEVEL_KEY, ConfigType::String, "the log level of all nodes; reverts after a time")
+    },
+    ConfigKeyInfo {
+        allowed: "a positive whole number",
+        remark: "Overrides the setting `controller.default_partitions`, for new topics",
+        ..ConfigKeyInfo::new(PARTITIONS_KEY, ConfigType::Int, "default partition count of a new topic")
+    },
 ];
 
 type Configs = BTreeMap<String, String>;
 
+/// Returns the cluster configs that are defaults for the configs of `table`, each with the row of its config.
+pub fn defaults_for(table: &[ConfigKeyInfo]) -> impl DoubleEndedIterator<Item = (&'static str, &ConfigKeyInfo)> {
+    table.iter().filter_map(|info| Some((info.cluster_key?, info)))
+}
+
+/// Returns the cluster configs that are defaults for topics or groups, each with the row of its config.
+pub fn defaults() -> impl Iterator<Item = (&'static str, &'static ConfigKeyInfo)> {
+    defaults_for(&KAFKA_TOPIC_CONFIGS).chain(defaults_for(GROUP_CONFIG_KEYS))
+}
+
 /// Returns the names of all cluster configs.
 pub fn keys() -> impl Iterator<Item = &'static str> {
-    let defaults = TOPIC_DEFAULTS.iter().chain(GROUP_DEFAULTS).map(|(key, _)| *key);
-    [AUTO_CREATE_KEY, DELETION_PAUSED_KEY, LOG_LEVEL_KEY, PARTITIONS_KEY, REPLICATION_FACTOR_KEY]
-        .into_iter()
-        .chain(defaults)
+    CLUSTER_CONFIG_KEYS.iter().map(|info| info.key).chain(defaults().map(|(key, _)| key))
 }
 
 /// Fails, with a message for the user, if unknown cluster config `key`.
@@ -57,7 +78,7 @@ pub fn check_key(key: &str) -> Result<(), String> {
     if keys().any(|known| known == key) {
         return Ok(());
     }
-    let its_default = TOPIC_DEFAULTS.iter().chain(GROUP_DEFAULTS).find(|(_, of)| *of == key).map(|(known, _)| *known);
+    let its_default = defaults().find(|(_, info)| info.key == key).map(|(known, _)| known);
     Err(match its_default.or_else(|| crate::words::find_similar(key, keys())) {
         Some(known) => format!("unknown cluster config {key:?}; did you mean {known}?"),
         None => format!(
@@ -71,30 +92,29 @@ pub fn check_key(key: &str) -> Result<(), String> {
 pub fn normalize(key: &str, value: &str) -> Result<String, String> {
     check_key(key)?;
     super::check_config_length(key, value)?;
-    if let Some((_, of_topic)) = TOPIC_DEFAULTS.iter().find(|(known, _)| *known == key) {
-        let info = topic_configs_from_kafka([(*of_topic, value)]).and_then(|_| kafka_topic_config(of_topic));
-        return info.map(|info| info.config_type.normalize(value)).map_err(|error| format!("{key}: {error}"));
+    if let Some(info) = KAFKA_TOPIC_CONFIGS.iter().find(|info| info.cluster_key == Some(key)) {
+        topic_configs_from_kafka([(info.key, value)]).map_err(|error| format!("{key}: {error}"))?;
+        return Ok(info.config_type.normalize(value));
     }
-    if let Some((_, of_group)) = GROUP_DEFAULTS.iter().find(|(known, _)| *known == key) {
-        return normalize_group_config(of_group, value).map_err(|error| format!("{key}: {error}"));
+    if let Some(info) = GROUP_CONFIG_KEYS.iter().find(|info| info.cluster_key == Some(key)) {
+        return normalize_group_config(info.key, value).map_err(|error| format!("{key}: {error}"));
     }
-    if key == PARTITIONS_KEY || key == REPLICATION_FACTOR_KEY {
+    let info = CLUSTER_CONFIG_KEYS.iter().find(|info| info.key == key).expect("the key was checked");
+    if info.config_type == ConfigType::Int {
         let count = value.trim().parse::<i32>().ok().filter(|count| *count > 0).map(|count| count.to_string());
-        return count.ok_or_else(|| format!("{key} must be a positive whole number, not {value:?}"));
+        return count.ok_or_else(|| format!("{key} must be {}, not {value:?}", info.allowed));
     }
-    let allowed: &[&str] =
-        if key == LOG_LEVEL_KEY { &["error", "warn", "info", "debug", "trace"] } else { &["true", "false"] };
     let value = value.trim().to_ascii_lowercase();
-    if allowed.contains(&value.as_str()) {
+    if info.allowed.split(", ").any(|allowed| allowed == value) {
         Ok(value)
     } else {
-        Err(format!("{key} must be one of {}, not {value:?}", allowed.join(", ")))
+        Err(format!("{key} must be one of {}, not {value:?}", info.allowed))
     }
 }
 
 /// Returns the defaults among the valid cluster configs `set`, with the keys and values that a topic stores.
 pub fn topic_defaults(set: &Configs) -> Configs {
-    let given = TOPIC_DEFAULTS.iter().filter_map(|(key, of_topic)| Some((*of_topic, set.get(*key)?.as_str())));
+    let given = defaults_for(&KAFKA_TOPIC_CONFIGS).filter_map(|(key, info)| Some((info.key, set.get(key)?.as_str())));
     given.flat_map(|config| topic_configs_from_kafka([config])).flatten().collect()
 }
 
@@ -112,36 +132,25 @@ pub struct OverriddenSettings<'a> {
 pub fn describe(set: &Configs, settings: &OverriddenSettings<'_>) -> Vec<DescribedConfig> {
     let OverriddenSettings { auto_create, log_level, partitions, replication_factor } = *settings;
     let number = |count: Option<u32>| count.map(|count| count.to_string()).unwrap_or_default();
-    let of_groups = GROUP_DEFAULTS.iter().filter_map(|(key, of_group)| {
-        let info = group_config(of_group).ok()?;
-        Some((*key, info.default.to_owned(), info.config_type, info.help))
+    let own = CLUSTER_CONFIG_KEYS.iter().map(|info| {
+        let default = match info.key {
+            AUTO_CREATE_KEY => auto_create.to_string(),
+            LOG_LEVEL_KEY => log_level.to_owned(),
+            PARTITIONS_KEY => number(partitions),
+            REPLICATION_FACTOR_KEY => number(replication_factor),
+            _ => info.default.to_owned(),
+        };
+        (info.key, default, info)
     });
-    let of_topics = describe_topic_configs(&Configs::new());
-    let defaults = TOPIC_DEFAULTS.iter().filter_map(|(key, of_topic)| {
-        let config = of_topics.iter().find(|config| config.key == *of_topic)?;
-        Some((*key, config.default.clone(), config.config_type, config.documentation))
+    let others = defaults().map(|(key, info)| (key, info.values.to_kafka(info.default), info));
+    let described = own.chain(others).map(|(key, default, info)| DescribedConfig {
+        key,
+        value: set.get(key).unwrap_or(&default).clone(),
+        default,
+        overridden: set.contains_key(key),
+        config_type: info.config_type,
+        documentation: info.help,
     });
-    let others = [
-        (AUTO_CREATE_KEY, auto_create.to_string(), ConfigType::Boolean, "whether a topic is created on its first use"),
-        (DELETION_PAUSED_KEY, "false".to_owned(), ConfigType::Boolean, "whether retention and compaction are paused"),
-        (LOG_LEVEL_KEY, log_level.to_owned(), ConfigType::String, "the log level of all nodes; reverts after a time"),
-        (PARTITIONS_KEY, number(partitions), ConfigType::Int, "default partition count of a new topic"),
-        (
-            REPLICATION_FACTOR_KEY,
-            number(replication_factor),
-            ConfigType::Int,
-            "default replication factor of a new topic",
-        ),
-    ];
-    let described =
-        defaults.chain(of_groups).chain(others).map(|(key, default, config_type, documentation)| DescribedConfig {
-            key,
-            value: set.get(key).unwrap_or(&default).clone(),
-            default,
-            overridden: set.contains_key(key),
-            config_type,
-            documentation,
-        });
     let mut all: Vec<_> = described.collect();
     all.sort_by_key(|config| config.key);
     all
@@ -152,8 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_config_is_documented_takes_its_default_and_rejects_nonsense() {
-        let page = include_str!("../../../../docs/reference/cluster-configs.md");
+    fn each_config_takes_its_default_and_rejects_nonsense() {
         let settings = OverriddenSettings {
             auto_create: false,
             log_level: "info",
@@ -163,7 +171,6 @@ mod tests {
         let all = describe(&Configs::new(), &settings);
         assert_eq!(all.len(), keys().count());
         for DescribedConfig { key, default, .. } in all {
-            assert!(page.contains(&format!("| `{key}` |")), "{key}");
             assert_eq!(normalize(key, &default), Ok(default));
             assert!(normalize(key, "nonsense").unwrap_err().contains(key));
         }

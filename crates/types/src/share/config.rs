@@ -1,43 +1,9 @@
-//! The configs of a share group.
+//! The types of a share group's configs, and what follows from several configs together.
 
 use std::time::Duration;
 
-use crate::{IsolationLevel, TopicName};
-
-/// The configs of one share group, with the defaults for those that are not set.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ShareConfig {
-    /// `share.auto.offset.reset`. `None`: the protocol of the first worker decides.
-    pub start: Option<ShareStart>,
-    /// `share.isolation.level`
-    pub isolation: IsolationLevel,
-    /// `share.renew.acknowledge.enable`
-    pub allows_renewal: bool,
-    /// `share.record.lock.duration.ms`
-    pub lock_duration: Duration,
-    /// `share.delivery.count.limit`
-    pub delivery_count_limit: u16,
-    /// `share.partition.max.record.locks`
-    pub locks_max: usize,
-    /// `share.partition.max.pending.records`
-    pub pending_max: usize,
-    /// `share.session.timeout.ms`. `None`: as for consumer groups.
-    pub session_timeout: Option<Duration>,
-    /// `share.heartbeat.interval.ms`. `None`: as for consumer groups.
-    pub heartbeat_interval: Option<Duration>,
-    /// `errors.deadletterqueue.topic.name`
-    pub dead_letter_topic: Option<TopicName>,
-    /// The dead-letter topic is set to the empty value. A group in which it is not set keeps its dead records.
-    pub drops_dead_records: bool,
-    /// `errors.deadletterqueue.copy.record.enable`
-    pub copies_dead_letters: bool,
-    /// `share.ordering`
-    pub ordering: ShareOrdering,
-    /// `share.redelivery.backoff.ms`
-    pub backoff: Duration,
-    /// `share.redelivery.backoff.max.ms`
-    pub backoff_max: Duration,
-}
+use super::config_keys::ShareConfig;
+use super::iso_duration::parse_iso_duration;
 
 /// The offset at which a share group begins to read a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +12,16 @@ pub enum ShareStart {
     Latest,
     /// The first record that is at most this old.
     ByDuration(Duration),
+}
+
+impl ShareStart {
+    pub(super) fn parse(value: &str) -> Option<Self> {
+        match value {
+            "earliest" => Some(Self::Earliest),
+            "latest" => Some(Self::Latest),
+            _ => parse_iso_duration(value.strip_prefix("by_duration:")?).map(Self::ByDuration),
+        }
+    }
 }
 
 /// The order that a share group keeps.
@@ -80,28 +56,6 @@ impl ShareConfig {
             (Some(timeout), None) => (timeout, heartbeat_interval.min(timeout / 3)),
             (None, Some(interval)) => (session_timeout.max(interval * 3), interval),
             (None, None) => (session_timeout, heartbeat_interval),
-        }
-    }
-}
-
-impl Default for ShareConfig {
-    fn default() -> Self {
-        Self {
-            start: None,
-            isolation: IsolationLevel::ReadCommitted,
-            allows_renewal: true,
-            lock_duration: Duration::from_secs(30),
-            delivery_count_limit: 5,
-            locks_max: 2000,
-            pending_max: 100_000,
-            session_timeout: None,
-            heartbeat_interval: None,
-            dead_letter_topic: None,
-            drops_dead_records: false,
-            copies_dead_letters: true,
-            ordering: ShareOrdering::None,
-            backoff: Duration::from_secs(1),
-            backoff_max: Duration::from_secs(60),
         }
     }
 }

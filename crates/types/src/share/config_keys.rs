@@ -1,12 +1,16 @@
 //! The table of group configs, and how their values are parsed into a [`ShareConfig`].
+//!
+//! To add a config, add a row, and run `just references`. `config/row.rs` explains the rows.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::config::{ShareConfig, ShareOrdering, ShareStart};
+use super::config::{ShareOrdering, ShareStart};
 use super::dead_letter;
-use super::iso_duration::parse_iso_duration;
-use crate::{ConfigType, DescribedConfig, IsolationLevel, TopicName};
+use crate::cluster_config::defaults_for;
+use crate::config::row::{boolean, configs, number, one_of};
+use crate::{ConfigKeyInfo, DescribedConfig, IsolationLevel, TopicName};
 
 /// The group config that names the topic for dead letters.
 pub const DEAD_LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
@@ -17,11 +21,8 @@ pub const COPY_RECORD_KEY: &str = "errors.deadletterqueue.copy.record.enable";
 pub const DEAD_LETTER_OWNER_KEY: &str = "highwater.dead.letter.owner";
 /// Stored among a group's configs: the mirror that has copied them, until a client changes one of them.
 pub const COPIED_BY_KEY: &str = "highwater.copied.by";
-const START: &str = "share.auto.offset.reset";
 const DELIVERY_COUNT_LIMIT: &str = "share.delivery.count.limit";
 const HEARTBEAT_INTERVAL: &str = "share.heartbeat.interval.ms";
-const ISOLATION: &str = "share.isolation.level";
-const ORDERING: &str = "share.ordering";
 const PENDING_MAX: &str = "share.partition.max.pending.records";
 const LOCKS_MAX: &str = "share.partition.max.record.locks";
 const LOCK_DURATION: &str = "share.record.lock.duration.ms";
@@ -31,75 +32,115 @@ const BACKOFF: &str = "share.redelivery.backoff.ms";
 pub const RENEWAL_KEY: &str = "share.renew.acknowledge.enable";
 const SESSION_TIMEOUT: &str = "share.session.timeout.ms";
 
-/// The cluster configs that are defaults for share groups, each with its group config. They have the names of Kafka's
-/// broker configs. If two of them contradict each other, the earlier one applies.
-pub const GROUP_DEFAULTS: &[(&str, &str)] = &[
-    ("group.share.delivery.count.limit", DELIVERY_COUNT_LIMIT),
-    ("group.share.partition.max.record.locks", LOCKS_MAX),
-    ("group.share.record.lock.duration.ms", LOCK_DURATION),
-    ("group.share.session.timeout.ms", SESSION_TIMEOUT),
-    ("group.share.heartbeat.interval.ms", HEARTBEAT_INTERVAL),
-];
-
-const HOUR_MS: u32 = 3_600_000;
+const HOUR_MS: u64 = 3_600_000;
 /// The longest value of any group config. Each broker has all values in memory.
 const VALUE_BYTES_MAX: usize = TopicName::LENGTH_MAX;
 
-/// A row of the table of group configs.
-#[derive(Debug, Clone, Copy)]
-pub struct GroupConfigInfo {
-    pub key: &'static str,
-    pub config_type: ConfigType,
-    /// Empty: the config has no value unless it is set. Such a config may also be set to the empty value.
-    pub default: &'static str,
-    pub allowed: &'static str,
-    pub help: &'static str,
+/// All group configs, sorted by name.
+pub const GROUP_CONFIG_KEYS: &[ConfigKeyInfo] = ShareConfig::ROWS;
+
+configs! {
+    /// The configs of one share group, with the defaults for those that are not set.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ShareConfig {
+        /// The dead-letter topic is set to the empty value. A group in which it is not set keeps its dead records.
+        pub drops_dead_records: bool,
+    }
+
+    copies_dead_letters: bool {
+        key: COPY_RECORD_KEY, config_type: Boolean, default: "true",
+        allowed: "true or false", parse: boolean,
+        help: "whether a dead letter has the key, value and headers of its record, or only a reference to it",
+    }
+    dead_letter_topic: Option<TopicName> = None {
+        key: DEAD_LETTER_TOPIC_KEY, config_type: String, default: "",
+        allowed: "the name of a topic that begins with \"dlq.\"",
+        parse: |value| TopicName::new(value).ok().filter(|_| value.starts_with(dead_letter::TOPIC_PREFIX)).map(Some),
+        help: "dead-letter topic for records that are rejected or reach the delivery limit; if it is not set, the \
+            queue keeps them for a redrive; the empty value drops them",
+    }
+    /// `None`: the protocol of the first worker decides.
+    start: Option<ShareStart> = None {
+        key: "share.auto.offset.reset", config_type: String, default: "latest",
+        allowed: "earliest, latest, or by_duration: and an ISO 8601 duration, such as by_duration:PT1H",
+        parse: |value| ShareStart::parse(value).map(Some),
+        help: "start position in a partition for which the group has no start offset yet; if it is not set, workers \
+            that use gRPC begin at earliest",
+    }
+    delivery_count_limit: u16 {
+        key: DELIVERY_COUNT_LIMIT, config_type: Int, default: "5",
+        allowed: "a whole number from 1 to 32767", parse: number(1..=32_767),
+        help: "maximum delivery attempts per record",
+        cluster_key: Some("group.share.delivery.count.limit"),
+    }
+    /// `None`: as for consumer groups.
+    heartbeat_interval: Option<Duration> = None {
+        key: HEARTBEAT_INTERVAL, config_type: Int, default: "",
+        allowed: "a whole number of milliseconds from 10 to 600000",
+        parse: |value| millis(10..=600_000)(value).map(Some),
+        help: "heartbeat interval of members; defaults to that of consumer groups",
+        cluster_key: Some("group.share.heartbeat.interval.ms"),
+    }
+    isolation: IsolationLevel {
+        key: "share.isolation.level", config_type: String, default: "read_committed",
+        allowed: "read_uncommitted or read_committed",
+        parse: one_of([
+            ("read_uncommitted", IsolationLevel::ReadUncommitted),
+            ("read_committed", IsolationLevel::ReadCommitted),
+        ]),
+        help: "read_committed: records of open transactions wait, and those of aborted ones are never delivered",
+    }
+    ordering: ShareOrdering {
+        key: "share.ordering", config_type: String, default: "none",
+        allowed: "none or key", parse: one_of([("none", ShareOrdering::None), ("key", ShareOrdering::Key)]),
+        help: "key: a record is delivered only after all earlier records of its key in the partition are finished",
+    }
+    pending_max: usize {
+        key: PENDING_MAX, config_type: Int, default: "100000",
+        allowed: "a whole number from 1 to 250000", parse: number(1..=250_000),
+        help: "maximum unfinished records per partition that the leader tracks while it reads past waiting ones",
+    }
+    locks_max: usize {
+        key: LOCKS_MAX, config_type: Int, default: "2000",
+        allowed: "a whole number from 1 to 10000", parse: number(1..=10_000),
+        help: "maximum locked records per partition",
+        cluster_key: Some("group.share.partition.max.record.locks"),
+    }
+    lock_duration: Duration {
+        key: LOCK_DURATION, config_type: Int, default: "30000",
+        allowed: "a whole number of milliseconds from 1000 to 3600000", parse: millis(1000..=HOUR_MS),
+        help: "lock duration, after which an unacknowledged record is redelivered",
+        cluster_key: Some("group.share.record.lock.duration.ms"),
+    }
+    backoff_max: Duration {
+        key: BACKOFF_MAX, config_type: Int, default: "60000",
+        allowed: "a whole number of milliseconds from 0 to 86400000", parse: millis(0..=24 * HOUR_MS),
+        help: "maximum redelivery back-off",
+    }
+    backoff: Duration {
+        key: BACKOFF, config_type: Int, default: "1000",
+        allowed: "a whole number of milliseconds from 0 to 86400000", parse: millis(0..=24 * HOUR_MS),
+        help: "initial redelivery back-off; doubles with each delivery",
+    }
+    allows_renewal: bool {
+        key: RENEWAL_KEY, config_type: Boolean, default: "true",
+        allowed: "true or false", parse: boolean,
+        help: "whether a worker can renew its locks",
+    }
+    /// `None`: as for consumer groups.
+    session_timeout: Option<Duration> = None {
+        key: SESSION_TIMEOUT, config_type: Int, default: "",
+        allowed: "a whole number of milliseconds from 100 to 3600000",
+        parse: |value| millis(100..=HOUR_MS)(value).map(Some),
+        help: "a member that sends no heartbeat for this long is removed; defaults to the session timeout of consumer \
+            groups",
+        cluster_key: Some("group.share.session.timeout.ms"),
+    }
 }
 
-macro_rules! group_config_keys {
-    ($($key:ident, $config_type:ident, $default:literal, $allowed:literal, $help:literal;)*) => {
-        /// All group configs, sorted by name.
-        pub const GROUP_CONFIG_KEYS: &[GroupConfigInfo] = &[$(GroupConfigInfo {
-            key: $key,
-            config_type: ConfigType::$config_type,
-            default: $default,
-            allowed: $allowed,
-            help: $help,
-        },)*];
-    };
-}
-
-group_config_keys! {
-    COPY_RECORD_KEY, Boolean, "true", "true or false",
-        "whether a dead letter has the key, value and headers of its record, or only a reference to it";
-    DEAD_LETTER_TOPIC_KEY, String, "", "the name of a topic that begins with \"dlq.\"",
-        "dead-letter topic for records that are rejected or reach the delivery limit; if it is not set, the queue \
-         keeps them for a redrive; the empty value drops them";
-    START, String, "latest", "earliest, latest, or by_duration: and an ISO 8601 duration, such as by_duration:PT1H",
-        "start position in a partition for which the group has no start offset yet; if it is not set, workers that \
-         use gRPC begin at earliest";
-    DELIVERY_COUNT_LIMIT, Int, "5", "a whole number from 1 to 32767",
-        "maximum delivery attempts per record";
-    HEARTBEAT_INTERVAL, Int, "", "a whole number of milliseconds from 10 to 600000",
-        "heartbeat interval of members; defaults to that of consumer groups";
-    ISOLATION, String, "read_committed", "read_uncommitted or read_committed",
-        "read_committed: records of open transactions wait, and those of aborted ones are never delivered";
-    ORDERING, String, "none", "none or key",
-        "key: a record is delivered only after all earlier records of its key in the partition are finished";
-    PENDING_MAX, Int, "100000", "a whole number from 1 to 250000",
-        "maximum unfinished records per partition that the leader tracks while it reads past waiting ones";
-    LOCKS_MAX, Int, "2000", "a whole number from 1 to 10000",
-        "maximum locked records per partition";
-    LOCK_DURATION, Int, "30000", "a whole number of milliseconds from 1000 to 3600000",
-        "lock duration, after which an unacknowledged record is redelivered";
-    BACKOFF_MAX, Int, "60000", "a whole number of milliseconds from 0 to 86400000",
-        "maximum redelivery back-off";
-    BACKOFF, Int, "1000", "a whole number of milliseconds from 0 to 86400000",
-        "initial redelivery back-off; doubles with each delivery";
-    RENEWAL_KEY, Boolean, "true", "true or false",
-        "whether a worker can renew its locks";
-    SESSION_TIMEOUT, Int, "", "a whole number of milliseconds from 100 to 3600000",
-        "a member that sends no heartbeat for this long is removed; defaults to the session timeout of consumer groups";
+fn millis(allowed: RangeInclusive<u64>) -> impl Fn(&str) -> Option<Duration> {
+    let parse = number(allowed);
+    move |value| parse(value).map(Duration::from_millis)
 }
 
 /// The reason why a group config was rejected.
@@ -128,7 +169,7 @@ pub fn is_origin_key(key: &str) -> bool {
 }
 
 /// Returns the table's row for `key`. Fails for all other keys, also for those that only Apache Kafka has.
-pub fn group_config(key: &str) -> Result<&'static GroupConfigInfo, GroupConfigError> {
+pub fn group_config(key: &str) -> Result<&'static ConfigKeyInfo, GroupConfigError> {
     GROUP_CONFIG_KEYS.iter().find(|info| info.key == key).ok_or_else(|| {
         let key = key.to_owned();
         if key.starts_with("consumer.") || key.starts_with("streams.") {
@@ -155,7 +196,7 @@ pub fn describe_group_configs(
 ) -> Vec<DescribedConfig> {
     let config = ShareConfig::parse_lenient(set).with_cluster_defaults(set, of_cluster);
     let millis = |time: Duration| time.as_millis().to_string();
-    let describe = |info: &GroupConfigInfo| {
+    let describe = |info: &ConfigKeyInfo| {
         let value = match info.key {
             BACKOFF => millis(config.backoff),
             BACKOFF_MAX => millis(config.backoff_max),
@@ -208,18 +249,19 @@ impl ShareConfig {
         }
     }
 
-    /// Applies the [`GROUP_DEFAULTS`] among the cluster configs to a group on which `set` is set. A default is left out
-    /// if the group sets that config itself, or if it would contradict another config.
+    /// Applies the defaults among the cluster configs to a group on which `set` is set. A default is left out if
+    /// the group sets that config itself, or if it would contradict another config.
     #[must_use]
     pub fn with_cluster_defaults(
         mut self,
         set: &BTreeMap<String, String>,
         of_cluster: &BTreeMap<String, String>,
     ) -> Self {
-        for (cluster_key, key) in GROUP_DEFAULTS {
-            if let Some(value) = of_cluster.get(*cluster_key).filter(|_| !set.contains_key(*key)) {
+        // In reverse order, the session timeout applies first. So a heartbeat interval that contradicts it is left out.
+        for (cluster_key, info) in defaults_for(GROUP_CONFIG_KEYS).rev() {
+            if let Some(value) = of_cluster.get(cluster_key).filter(|_| !set.contains_key(info.key)) {
                 let mut changed = self.clone();
-                if changed.set_known(key, value).is_some() && changed.conflict().is_none() {
+                if changed.set_field(info.key, value).is_some() && changed.conflict().is_none() {
                     self = changed;
                 }
             }
@@ -256,47 +298,20 @@ impl ShareConfig {
             self.drops_dead_records |= key == DEAD_LETTER_TOPIC_KEY;
             return Ok(());
         }
-        let is_valid = value.len() <= VALUE_BYTES_MAX && self.set_known(info.key, value).is_some();
+        let is_valid = value.len() <= VALUE_BYTES_MAX && self.set_field(info.key, value).is_some();
         let bad = || GroupConfigError::BadValue { key: info.key, value: value.to_owned(), allowed: info.allowed };
         is_valid.then_some(()).ok_or_else(bad)
-    }
-
-    /// Sets a config of the table. Returns `None` if the value is not allowed.
-    fn set_known(&mut self, key: &str, value: &str) -> Option<()> {
-        let number = |min: u32, max: u32| value.parse::<u32>().ok().filter(|number| (min..=max).contains(number));
-        let millis = |min: u32, max: u32| number(min, max).map(|ms| Duration::from_millis(ms.into()));
-        match (key, value) {
-            (COPY_RECORD_KEY, _) => self.copies_dead_letters = value.parse().ok()?,
-            (DEAD_LETTER_TOPIC_KEY, _) if value.starts_with(dead_letter::TOPIC_PREFIX) => {
-                self.dead_letter_topic = Some(TopicName::new(value).ok()?);
-            }
-            (START, "earliest") => self.start = Some(ShareStart::Earliest),
-            (START, "latest") => self.start = Some(ShareStart::Latest),
-            (START, _) => {
-                self.start = Some(ShareStart::ByDuration(parse_iso_duration(value.strip_prefix("by_duration:")?)?))
-            }
-            (DELIVERY_COUNT_LIMIT, _) => self.delivery_count_limit = number(1, 32_767)?.try_into().ok()?,
-            (HEARTBEAT_INTERVAL, _) => self.heartbeat_interval = Some(millis(10, 600_000)?),
-            (ISOLATION, "read_uncommitted") => self.isolation = IsolationLevel::ReadUncommitted,
-            (ISOLATION, "read_committed") => self.isolation = IsolationLevel::ReadCommitted,
-            (ORDERING, "none") => self.ordering = ShareOrdering::None,
-            (ORDERING, "key") => self.ordering = ShareOrdering::Key,
-            (PENDING_MAX, _) => self.pending_max = number(1, 250_000)? as usize,
-            (LOCKS_MAX, _) => self.locks_max = number(1, 10_000)? as usize,
-            (LOCK_DURATION, _) => self.lock_duration = millis(1000, HOUR_MS)?,
-            (BACKOFF_MAX, _) => self.backoff_max = millis(0, 24 * HOUR_MS)?,
-            (BACKOFF, _) => self.backoff = millis(0, 24 * HOUR_MS)?,
-            (RENEWAL_KEY, _) => self.allows_renewal = value.parse().ok()?,
-            (SESSION_TIMEOUT, _) => self.session_timeout = Some(millis(100, HOUR_MS)?),
-            _ => return None,
-        }
-        Some(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ConfigType;
+
+    const START: &str = "share.auto.offset.reset";
+    const ISOLATION: &str = "share.isolation.level";
+    const ORDERING: &str = "share.ordering";
 
     fn set(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
         pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -405,7 +420,7 @@ mod tests {
 
     #[test]
     fn each_default_of_the_cluster_is_described_as_the_default_of_a_group() {
-        for (cluster_key, key) in GROUP_DEFAULTS {
+        for (cluster_key, ConfigKeyInfo { key, .. }) in defaults_for(GROUP_CONFIG_KEYS) {
             let all = describe_group_configs(&set(&[]), &set(&[(cluster_key, "1234")]));
             let config = all.iter().find(|config| config.key == *key).unwrap();
             assert_eq!((&*config.value, &*config.default, config.overridden), ("1234", "1234", false), "{key}");
@@ -426,13 +441,10 @@ mod tests {
     }
 
     #[test]
-    fn the_documentation_lists_every_config() {
-        let page = include_str!("../../../../docs/reference/group-configs.md");
-        let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
-        let row = |GroupConfigInfo { key, default, allowed, help, .. }: &GroupConfigInfo| {
-            let default = if default.is_empty() { "none".to_owned() } else { format!("`{default}`") };
-            format!("| `{key}` | {default} | {allowed} | {help} |")
-        };
-        assert_eq!(rows, GROUP_CONFIG_KEYS.iter().map(row).collect::<Vec<_>>());
+    fn the_session_timeout_applies_if_the_defaults_of_the_cluster_contradict_each_other() {
+        let of_cluster =
+            set(&[("group.share.heartbeat.interval.ms", "900"), ("group.share.session.timeout.ms", "800")]);
+        let config = ShareConfig::default().with_cluster_defaults(&set(&[]), &of_cluster);
+        assert_eq!((config.session_timeout, config.heartbeat_interval), (Some(Duration::from_millis(800)), None));
     }
 }

@@ -7,11 +7,10 @@ mod status;
 
 use std::time::Duration;
 
-pub use self::config::{ShareConfig, ShareOrdering, ShareStart};
+pub use self::config::{ShareOrdering, ShareStart};
 pub use self::config_keys::{
-    COPIED_BY_KEY, COPY_RECORD_KEY, DEAD_LETTER_OWNER_KEY, DEAD_LETTER_TOPIC_KEY, GROUP_CONFIG_KEYS, GROUP_DEFAULTS,
-    GroupConfigError, GroupConfigInfo, RENEWAL_KEY, describe_group_configs, group_config, is_origin_key,
-    normalize_group_config,
+    COPIED_BY_KEY, COPY_RECORD_KEY, DEAD_LETTER_OWNER_KEY, DEAD_LETTER_TOPIC_KEY, GROUP_CONFIG_KEYS, GroupConfigError,
+    RENEWAL_KEY, ShareConfig, describe_group_configs, group_config, is_origin_key, normalize_group_config,
 };
 pub use self::status::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 use crate::Offset;

@@ -164,7 +164,7 @@ fn replacement(name: &str, configs: &[AlterableConfig], validate_only: bool) -> 
     check_unique(configs.iter().map(|config| &*config.name))?;
     let set = configs.iter().map(|config| Ok((&*config.name, value_of(&config.name, config.value.as_ref())?)));
     let set = topic_configs_from_kafka(set.collect::<Result<Vec<_>, ItemError>>()?)?;
-    let not_listed = KAFKA_TOPIC_CONFIGS.iter().map(|info| info.stored_key()).filter(|key| !set.contains_key(*key));
+    let not_listed = KAFKA_TOPIC_CONFIGS.iter().map(|info| info.stored_key).filter(|key| !set.contains_key(*key));
     let unset_configs = not_listed.map(str::to_owned).collect();
     let name = name.to_owned();
     Ok(AlterTopic { name, set_configs: set, unset_configs, validate_only, ..AlterTopic::default() })
@@ -182,11 +182,11 @@ fn incremental_change(name: &str, changes: &[Change], validate_only: bool) -> Re
         let info = kafka_topic_config(key)?;
         match operation {
             SET => set.push((key, value_of(key, change.value.as_ref())?)),
-            DELETE => _ = unset_configs.insert(info.stored_key().to_owned()),
+            DELETE => _ = unset_configs.insert(info.stored_key.to_owned()),
             APPEND | SUBTRACT if info.config_type == ConfigType::List => {
                 let items = value_of(key, change.value.as_ref())?;
                 let add = operation == APPEND;
-                list_changes.push(ListChange { key: info.stored_key().to_owned(), items: items.to_owned(), add });
+                list_changes.push(ListChange { key: info.stored_key.to_owned(), items: items.to_owned(), add });
             }
             APPEND | SUBTRACT => {
                 let message = format!("topic config {key} is not a list, so it has no items to append or subtract");

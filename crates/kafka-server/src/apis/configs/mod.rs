@@ -35,7 +35,7 @@ const GROUP_CONFIG_SOURCE: i8 = 8;
 
 /// Returns the source from which a topic's config gets its value.
 pub(super) fn config_source(topic: &TopicState, config: &DescribedConfig) -> i8 {
-    if kafka_topic_config(config.key).is_ok_and(|info| topic.defaulted.contains(info.stored_key())) {
+    if kafka_topic_config(config.key).is_ok_and(|info| topic.defaulted.contains(info.stored_key)) {
         ALL_BROKERS_SOURCE
     } else if config.overridden {
         TOPIC_CONFIG_SOURCE
