@@ -1,12 +1,14 @@
-//! Writes the Markdown of the references for gRPC and the command line. Only the tests that generate them use this.
+//! Writes the Markdown of the generated references. Only the tests that generate them use this.
 //!
-//! A generated page begins with hand-written text. A marker follows, and everything below it is generated.
+//! A generated page begins with hand-written text. A marker follows, and everything below it is generated. On a
+//! hand-written page, a marker precedes each generated table.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 const REFERENCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference");
 const MARKER: &str = "<!-- The rest of this page is generated";
+const TABLE_MARKER: &str = "<!-- This table is generated";
 const COLUMNS_MAX: usize = 120;
 
 /// The generated part of a page in `docs/reference`.
@@ -46,17 +48,9 @@ impl Page {
     /// Adds a table, unless it has no rows. Columns without any text are left out.
     pub fn table<const N: usize>(&mut self, header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) {
         let rows = Vec::from_iter(rows);
-        if rows.is_empty() {
-            return;
+        if !rows.is_empty() {
+            self.blocks.push(table(header, rows));
         }
-        let columns = Vec::from_iter((0..N).filter(|&column| rows.iter().any(|row| !row[column].is_empty())));
-        let line = |row: &[String; N]| {
-            let cells = columns.iter().map(|&column| format!("| {} ", one_line(&row[column]).replace('|', "\\|")));
-            cells.collect::<String>() + "|"
-        };
-        let mut lines = vec![line(&header.map(str::to_owned)), "|---".repeat(columns.len()) + "|"];
-        lines.extend(rows.iter().map(line));
-        self.blocks.push(lines.join("\n"));
     }
 
     /// Replaces the generated part of the file. Returns whether it was out of date.
@@ -86,6 +80,41 @@ impl Page {
 pub fn assert_up_to_date(pages: impl IntoIterator<Item = Page>) {
     let files = Vec::from_iter(pages.into_iter().filter(Page::rewrite).map(|page| page.file));
     assert!(files.is_empty(), "{files:?} were out of date. They are rewritten: commit them, and run the test again.");
+}
+
+/// Returns a table. Columns without any text are left out.
+pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    let rows = Vec::from_iter(rows);
+    let columns = Vec::from_iter((0..N).filter(|&column| rows.iter().any(|row| !row[column].is_empty())));
+    let line = |row: &[String; N]| {
+        let cells = columns.iter().map(|&column| format!("| {} ", one_line(&row[column]).replace('|', "\\|")));
+        cells.collect::<String>() + "|"
+    };
+    let mut lines = vec![line(&header.map(str::to_owned)), "|---".repeat(columns.len()) + "|"];
+    lines.extend(rows.iter().map(line));
+    lines.join("\n")
+}
+
+/// Rewrites the generated tables of a hand-written page in `docs/reference`. Each of the `tables` comes with a heading,
+/// and replaces the first marked table below that heading.
+///
+/// # Panics
+///
+/// If a table was out of date, so that the change is noticed and committed.
+pub fn assert_tables_up_to_date<'a>(file: &str, tables: impl IntoIterator<Item = (&'a str, String)>) {
+    let path = Path::new(REFERENCE).join(file);
+    let old = std::fs::read_to_string(&path).expect("the page exists");
+    let mut blocks = Vec::from_iter(old.trim_end().split("\n\n").map(str::to_owned));
+    for (heading, table) in tables {
+        let mut below = blocks.iter_mut().skip_while(|block| block.trim_start_matches('#').trim() != heading);
+        below.find(|block| block.starts_with(TABLE_MARKER));
+        *below.next().unwrap_or_else(|| panic!("docs/reference/{file} has no marked table below {heading:?}")) = table;
+    }
+    let new = blocks.join("\n\n") + "\n";
+    if new != old {
+        std::fs::write(&path, new).expect("the page is writable");
+        panic!("docs/reference/{file} was out of date. It is rewritten: commit it, and run the test again.");
+    }
 }
 
 /// Returns the anchor that mdBook and git hosts give a title of letters, digits, hyphens and spaces.
