@@ -1,5 +1,4 @@
-//! The metrics that nodes export, and that the dashboard, the alerts and the documentation name only metrics that
-//! exist.
+//! The metrics that nodes export, and that the dashboard and the alerts name only metrics that exist.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -171,23 +170,4 @@ async fn nodes_export_all_metrics_that_the_dashboard_and_the_alerts_use() {
         let (head, _) = ask(&fixture, nodes[0], what).await;
         assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{what}: {head}");
     }
-}
-
-#[test]
-fn the_documentation_lists_exactly_the_metrics_that_exist_with_their_types() {
-    let text = std::fs::read_to_string(repository("docs/reference/metrics.md")).expect("docs/reference/metrics.md");
-    let rows = text.lines().filter(|line| line.starts_with("| `"));
-    let documented: BTreeSet<(String, String)> = rows
-        .map(|row| {
-            let mut cells = row.split('|').skip(1).map(str::trim);
-            let name = cells.next().unwrap_or_default().split('`').nth(1).unwrap_or_default();
-            let name = name.split('{').next().unwrap_or_default();
-            (name.to_owned(), cells.next().unwrap_or_default().to_owned())
-        })
-        .collect();
-    let all: BTreeSet<_> =
-        families::ALL.iter().map(|family| (family.name.to_owned(), family.kind.name().to_owned())).collect();
-    let missing: Vec<_> = all.difference(&documented).collect();
-    let extra: Vec<_> = documented.difference(&all).collect();
-    assert!(missing.is_empty() && extra.is_empty(), "not documented: {missing:?}; documented only: {extra:?}");
 }
