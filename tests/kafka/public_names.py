@@ -43,8 +43,15 @@ COMMANDS = {
 }
 
 
+def internal_settings():
+    """Yields the settings that no page lists. A configuration that names one must still start."""
+    table = (ROOT / "crates/settings/src/table.rs").read_text()
+    for section, entries in re.findall(r"^    \[(\w+)\] \w+ \{$(.*?)^    \}$", table, re.MULTILINE | re.DOTALL):
+        yield from (f"{section}.{key}" for key in re.findall(r"^ +(\w+): .*, internal: true;$", entries, re.MULTILINE))
+
+
 def documented_names():
-    names = set()
+    names = {f"setting {name}" for name in internal_settings()}
     for kind, page in PAGES.items():
         text = (ROOT / "docs/reference" / page).read_text()
         names |= {f"{kind} {name}" for name in re.findall(r"^\| `([a-z0-9_.]+)` \|", text, re.MULTILINE)}

@@ -20,6 +20,8 @@ pub struct Setting {
     pub placeholder: String,
     /// The effect of the setting and its special values, in whole sentences.
     pub help: &'static str,
+    /// The setting is accepted, but the manual and the help leave it out.
+    pub is_internal: bool,
     get: fn(&Config) -> RawValue,
     set: fn(&mut Config, &RawValue) -> Result<(), String>,
     check: fn(&Config) -> Result<(), String>,
@@ -42,6 +44,7 @@ impl Setting {
             placeholder: unit::placeholder(key).map_or_else(T::placeholder, str::to_owned),
             // Each line of a comment begins with the space after the slashes.
             help: help.trim_start(),
+            is_internal: false,
             get,
             set,
             check: |_| Ok(()),
@@ -50,6 +53,10 @@ impl Setting {
 
     pub(crate) fn with_check(self, check: fn(&Config) -> Result<(), String>) -> Self {
         Self { check, ..self }
+    }
+
+    pub(crate) fn with_internal(self, is_internal: bool) -> Self {
+        Self { is_internal, ..self }
     }
 
     /// Returns the setting's value in `config`.
@@ -99,7 +106,7 @@ macro_rules! settings {
         [$section:ident] $Section:ident {
             $(
                 $(#[doc = $help:literal])+
-                $key:ident: $type:ty = $default:expr $(, allowed $range:expr)?;
+                $key:ident: $type:ty = $default:expr $(, allowed $range:expr)? $(, internal: $is_internal:literal)?;
             )+
         }
     )+) => {
@@ -139,6 +146,7 @@ macro_rules! settings {
                         Ok(())
                     },
                 )
+                $(.with_internal($is_internal))?
                 $(.with_check(|config| check_range(stringify!($key), &config.$section.$key, $range)))?,
             )+)+]
         });

@@ -3,17 +3,20 @@
 //! An entry has a name, a type, a default, and sometimes the range of allowed values:
 //!
 //! ```text
-//! /// Maximum number of logs in one data directory that are fsynced concurrently.
-//! sync_parallel_max: usize = 8, allowed 1..;
+//! /// A follower that has not caught up for this long is removed from the ISR.
+//! replica_lag_time_max_ms: u64 = 10_000, allowed 1..;
 //! ```
 //!
 //! In the section `[broker]`, this entry generates
-//! - the field `config.broker.sync_parallel_max` of [`Config`], which the broker has as
-//!   `config.settings.sync_parallel_max`;
-//! - the key `sync_parallel_max` of the section `[broker]` in the configuration file, the flag
-//!   `--broker-sync-parallel-max` and the environment variable `HIGHWATER_BROKER_SYNC_PARALLEL_MAX`;
+//! - the field `config.broker.replica_lag_time_max_ms` of [`Config`], which the broker has as
+//!   `config.settings.replica_lag_time_max_ms`;
+//! - the key `replica_lag_time_max_ms` of the section `[broker]` in the configuration file, the flag
+//!   `--broker-replica-lag-time-max-ms` and the environment variable `HIGHWATER_BROKER_REPLICA_LAG_TIME_MAX_MS`;
 //! - an error if the value is 0;
 //! - a line in `docs/reference/settings.md`. A test writes that page.
+//!
+//! An entry that ends with `, internal: true` is for tests. A configuration can set it, but the manual, the help and
+//! `highwater config print-default` leave it out.
 //!
 //! The comment with three slashes is for operators: it is the help text of the flag, and the explanation in the
 //! documentation. The name says the unit: `_ms` for milliseconds, `_bytes` for bytes. `64 << 20` bytes are 64 MiB.
@@ -106,7 +109,7 @@ settings! {
         election_timeout_max_ms: u64 = 300;
 
         /// Interval of the active controller's heartbeats; at most half of the minimum election timeout.
-        heartbeat_ms: u64 = 50, allowed 1..;
+        heartbeat_ms: u64 = 50, allowed 1.., internal: true;
 
         /// A broker that sends no heartbeat for this long is fenced. (One whose connection closes is fenced after
         /// fence_grace_ms.)
@@ -141,7 +144,7 @@ settings! {
         auto_balance: bool = true;
 
         /// Number of Raft log entries between metadata snapshots.
-        snapshot_interval_entries: u64 = 2_000, allowed 1..;
+        snapshot_interval_entries: u64 = 2_000, allowed 1.., internal: true;
     }
 
     /// The broker: stores partitions and serves clients. Used if node.roles includes it.
@@ -196,14 +199,14 @@ settings! {
         journal_bytes: u64 = 256 << 20;
 
         /// Maximum number of logs in one data directory that are fsynced concurrently.
-        sync_parallel_max: usize = 8, allowed 1..;
+        sync_parallel_max: usize = 8, allowed 1.., internal: true;
 
         /// Maximum number of logs in one data directory that are opened, or recovered after a crash, concurrently.
         recovery_parallel_max: usize = 4, allowed 1..;
 
         /// If a broker creates at least this many logs at once, it creates their files later, in the background. Until
         /// then, their records are in the journal.
-        bulk_creation_logs_min: usize = 100, allowed 1..;
+        bulk_creation_logs_min: usize = 100, allowed 1.., internal: true;
 
         /// Number of replica fetchers per leader, each with its own task and connection. 0: one for every four worker
         /// threads, and at most four.
@@ -426,17 +429,17 @@ settings! {
         unauthenticated_connections_max: usize = 512, allowed 1..;
 
         /// Maximum concurrent streams and calls per connection.
-        streams_per_connection_max: u32 = 256, allowed 1..;
+        streams_per_connection_max: u32 = 256, allowed 1.., internal: true;
 
         /// Maximum bytes of in-flight produce requests per stream. Beyond it, the broker applies backpressure.
-        produce_stream_bytes_max: usize = 32 << 20, allowed 1..;
+        produce_stream_bytes_max: usize = 32 << 20, allowed 1.., internal: true;
 
         /// Maximum bytes of all in-flight produce requests. Large gRPC requests that are still arriving can use
         /// twice that amount in addition.
         produce_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Maximum in-flight fetch requests per stream. Beyond it, the broker applies backpressure.
-        fetch_stream_requests_max: usize = 64, allowed 1..;
+        fetch_stream_requests_max: usize = 64, allowed 1.., internal: true;
 
         /// Maximum size of a fetch response, whatever the client requests.
         fetch_bytes_max: usize = 56 << 20, allowed 1..;
@@ -478,13 +481,13 @@ settings! {
         share_state_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Maximum wait time that a request can specify.
-        wait_ms_max: u32 = 5 * 60 * 1000, allowed 1..;
+        wait_ms_max: u32 = 5 * 60 * 1000, allowed 1.., internal: true;
 
         /// Maximum decompressed size of the batches of one produce request, during validation.
         decompressed_bytes_max: usize = 64 << 20, allowed 1..;
 
         /// A peer that does not respond to a ping within this time is disconnected.
-        keepalive_ms: u64 = 10_000, allowed 1..;
+        keepalive_ms: u64 = 10_000, allowed 1.., internal: true;
 
         /// Timeout for a new connection to send its first request and, if required, to authenticate.
         handshake_ms: u64 = 10_000, allowed 1..;
@@ -501,7 +504,7 @@ settings! {
 
         /// Timeout for a publish stream to send an authorized request, if its client has no write permission on any
         /// topic when the stream opens.
-        unauthorized_stream_timeout_ms: u64 = 10_000, allowed 1..;
+        unauthorized_stream_timeout_ms: u64 = 10_000, allowed 1.., internal: true;
 
         /// Maximum size of a gRPC message from a client.
         message_bytes_max: usize = 16 << 20, allowed 1..;
@@ -520,17 +523,17 @@ settings! {
         publish_bytes_max: usize = 32 << 20, allowed 1..;
 
         /// Maximum in-flight requests per publish stream. Beyond it, the broker applies backpressure.
-        stream_requests_max: usize = 256, allowed 1..;
+        stream_requests_max: usize = 256, allowed 1.., internal: true;
 
         /// Maximum number of publishers with an id whose producers are kept open. A new publisher evicts the least
         /// recently used one.
         publishers_max: usize = 1000, allowed 1..;
 
         /// Bytes of records that are prefetched per reader. A single fetch may exceed this.
-        prefetch_bytes: usize = 2 << 20, allowed 1..;
+        prefetch_bytes: usize = 2 << 20, allowed 1.., internal: true;
 
         /// Target size of a response: no records are added beyond it. A response has at least one record.
-        response_bytes: usize = 256 << 10, allowed 1..;
+        response_bytes: usize = 256 << 10, allowed 1.., internal: true;
 
         /// Maximum number of records that one queue worker can hold, whatever its credit.
         work_records_max: usize = 1000, allowed 1..=100_000;

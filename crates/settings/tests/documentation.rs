@@ -25,7 +25,7 @@ fn page() -> String {
     for (section, about) in SECTIONS {
         // Writing to a String can't fail.
         let _ = writeln!(page, "\n## {section}\n\n{about}\n\n| setting | default | meaning |\n|---|---|---|");
-        for setting in SETTINGS.iter().filter(|setting| setting.section == *section) {
+        for setting in SETTINGS.iter().filter(|setting| setting.section == *section && !setting.is_internal) {
             let value = match setting.get(&default).to_string() {
                 empty if empty.is_empty() => empty,
                 value => format!("`{value}`"),

@@ -64,6 +64,7 @@ impl Args for SettingFlags {
                 .hide_env_values(true)
                 .value_name(setting.placeholder.as_str())
                 .help(help)
+                .hide(setting.is_internal)
                 .hide_short_help(true)
                 .help_heading("Settings")
         });
@@ -94,6 +95,17 @@ mod tests {
             load(Some(file.path()), &flags(&["--broker-id", "8", "--node-roles", "broker,controller"])).unwrap();
         assert_eq!(config.broker.id.get(), 8);
         assert_eq!(config.broker.rack.as_deref(), Some("a"));
+    }
+
+    #[test]
+    fn an_internal_setting_is_accepted_and_not_shown() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "[broker]\nsync_parallel_max = 3\n").unwrap();
+        let config = load(Some(file.path()), &flags(&["--limits-keepalive-ms", "20000"])).unwrap();
+        assert_eq!((config.broker.sync_parallel_max, config.limits.keepalive_ms), (3, 20_000));
+        let help = SettingFlags::augment_args(Command::new("test")).render_long_help().to_string();
+        let shown = help + &crate::config::print_default();
+        assert!(shown.contains("HIGHWATER_BROKER_ID") && !shown.contains("HIGHWATER_LIMITS_KEEPALIVE_MS"));
     }
 
     #[test]

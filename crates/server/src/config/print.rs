@@ -6,7 +6,7 @@ use highwater_settings::{Config, RawValue, SECTIONS, SETTINGS};
 
 const WIDTH: usize = 100;
 
-/// Returns the text of a configuration file that sets every setting to its default.
+/// Returns the text of a configuration file that sets every setting to its default, except the internal ones.
 pub fn print_default() -> String {
     let default = Config::default();
     let mut text = String::from(
@@ -20,7 +20,7 @@ pub fn print_default() -> String {
     for (section, about) in SECTIONS {
         // Writing to a String can't fail.
         let _ = writeln!(text, "\n# {}\n[{section}]", wrap(about).join("\n# "));
-        for setting in SETTINGS.iter().filter(|setting| setting.section == *section) {
+        for setting in SETTINGS.iter().filter(|setting| setting.section == *section && !setting.is_internal) {
             for line in wrap(&format!("{} ({})", setting.help, setting.variable)) {
                 let _ = writeln!(text, "# {line}");
             }
@@ -66,7 +66,7 @@ mod tests {
     fn every_setting_is_printed_with_a_comment_above_it() {
         let text = print_default();
         let lines: Vec<&str> = text.lines().collect();
-        for setting in SETTINGS.iter() {
+        for setting in SETTINGS.iter().filter(|setting| !setting.is_internal) {
             let start = format!("{} = ", setting.key);
             let found = lines.iter().enumerate().filter(|(_, line)| line.starts_with(&start)).count();
             assert!(found >= 1, "{} is missing", setting.name);
