@@ -20,6 +20,7 @@ mod tier_status;
 mod unary;
 pub mod vectored;
 mod views;
+mod wire;
 
 // The modules are nested as the proto packages are, because the generated code refers to itself by such paths.
 #[allow(clippy::all, clippy::unwrap_used, missing_docs)]
@@ -57,6 +58,7 @@ pub use error::{ProtocolError, error_from_status, request_error, status_from_err
 pub use ids::{PartitionKey, topic_id_bytes};
 pub use inbound::Inbound;
 pub use request_limits::{REQUEST_ELEMENTS_MAX, REQUEST_NUMBERS_MAX, RequestCodec, RequestMessage};
+pub use wire::Wire;
 
 /// The descriptors of the services for clients, which gRPC reflection serves.
 pub const CLIENT_DESCRIPTORS: &[u8] = include_bytes!("generated/highwater_descriptors.bin");
