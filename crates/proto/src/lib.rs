@@ -16,7 +16,6 @@ mod move_reason;
 pub mod queue;
 pub mod relay;
 mod request_limits;
-mod tier_status;
 mod unary;
 pub mod vectored;
 mod views;

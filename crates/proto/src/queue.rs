@@ -3,7 +3,7 @@
 use highwater_types::share::{QueueCounters, QueueStatus, RecordState, UnfinishedRecord};
 use highwater_types::{Offset, TimestampMs, TopicPartition};
 
-use crate::{topic_id_bytes, v1};
+use crate::{convert, topic_id_bytes, v1};
 
 /// Returns the message for the status of a queue in the partition `tp`.
 pub fn queue_partition(tp: TopicPartition, status: QueueStatus) -> v1::QueuePartition {
@@ -89,29 +89,12 @@ fn unfinished_record(record: v1::UnfinishedRecord) -> Option<UnfinishedRecord> {
     Some(UnfinishedRecord { offset: Offset::new(record.offset), delivery_count, state })
 }
 
-/// Converts the counters from one type to the other. Both have the same fields.
-macro_rules! convert_counters {
-    ($from:ty => $to:ty) => {
-        impl From<$from> for $to {
-            fn from(counters: $from) -> Self {
-                Self {
-                    delivered: counters.delivered,
-                    accepted: counters.accepted,
-                    released: counters.released,
-                    rejected: counters.rejected,
-                    expired_locks: counters.expired_locks,
-                    exhausted: counters.exhausted,
-                    dead_letters: counters.dead_letters,
-                    deleted: counters.deleted,
-                    invalid_delivery_times: counters.invalid_delivery_times,
-                }
-            }
-        }
-    };
+convert! {
+    QueueCounters = v1::QueueCounters {
+        delivered, accepted, released, rejected, expired_locks, exhausted, dead_letters, deleted,
+        invalid_delivery_times,
+    }
 }
-
-convert_counters!(QueueCounters => v1::QueueCounters);
-convert_counters!(v1::QueueCounters => QueueCounters);
 
 #[cfg(test)]
 mod tests {
