@@ -32,6 +32,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "replica",
         &[
             "types",
+            "views",
             "security",
             "settings",
             "metrics",

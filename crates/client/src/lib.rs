@@ -57,9 +57,9 @@ pub use admin::{
     Admin, AffectedTopic, BrokerCheck, ClusterAlteration, ClusterCheck, ClusterConfigEntry, ClusterDescription,
     ControllerCheck, ControllerDescription, CutOverOptions, DataDirContents, EventFilter, FinalizedUpgrade,
     GroupAlteration, GroupConfigEntry, GroupDescription, GroupListing, GroupProtocol, HangingTransaction,
-    MemberDescription, MirrorAlteration, MovePlan, NewMirror, NewTopic, PartitionDescription, PartitionLag,
-    ProducerDescription, QueuePartition, QuotaDescription, ReplicaLocation, ReplicaMove, RestoredCluster, Subject,
-    TopicAlteration, TopicConfigEntry, TransactionDescription, UserDescription,
+    MemberDescription, MirrorAlteration, MovePlan, NewMirror, NewTopic, PartitionLag, ProducerDescription,
+    QueuePartition, QuotaDescription, ReplicaLocation, ReplicaMove, RestoredCluster, Subject, TopicAlteration,
+    TopicConfigEntry, TransactionDescription, UserDescription,
 };
 pub use bootstrap::parse_address;
 pub use client::{Client, ClientBuilder};
@@ -92,7 +92,8 @@ pub use highwater_views::{
     Activity, BrokerActivity, BrokerStatus, ClientActivity, ClusterEvent, ConfigEntry, DataDirCheck, Explanation,
     Finding, GroupActivity, LagCheck, MirrorGroupState, MirrorGroupStatus, MirrorLoss, MirrorLossKind,
     MirrorPartitionStatus, MirrorPlan, MirrorStatus, MirrorStep, MirrorTopicState, MirrorTopicStatus,
-    MirrorVerification, MovingPartition, PlannedMirrorTopic, ReplicaProgress, Severity, StopBlocker, TopicActivity,
+    MirrorVerification, MovingPartition, PartitionDescription, PlannedMirrorTopic, ReplicaProgress, Severity,
+    StopBlocker, TopicActivity,
 };
 pub use metadata::{BrokerMetadata, ClusterMetadata, PartitionMetadata, TopicMetadata};
 pub use offsets::TimestampedOffset;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use highwater_broker::requests::{BrokerLogDirs, DescribedPartition, LogDir};
+use highwater_broker::requests::{BrokerLogDirs, LogDir, PartitionDescription};
 use highwater_metadata::ElectionOutcome;
 use highwater_proto::{PartitionKey as _, topic_id_bytes, v1};
 use highwater_replica::LogDirReplica;
-use highwater_types::{BrokerId, DataDirId, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition};
+use highwater_types::{BrokerId, DataDirId, PartitionId, RequestError, TopicId, TopicPartition};
 
 pub(super) fn topic_id(bytes: &[u8]) -> Result<TopicId, RequestError> {
     let wrong = || RequestError::invalid(format!("a topic id is 16 bytes long, this one {}", bytes.len()));
@@ -22,45 +22,23 @@ pub(super) fn milliseconds(ms: u32) -> Duration {
 }
 
 pub(super) fn described_partition(
-    (partition, result): (PartitionId, Result<DescribedPartition, RequestError>),
+    (partition, result): (PartitionId, Result<PartitionDescription, RequestError>),
 ) -> v1::PartitionDescription {
     let partition = partition.get();
-    let described = match result {
-        Ok(described) => described,
-        Err(error) => return v1::PartitionDescription { partition, error: Some(error.into()), ..Default::default() },
-    };
-    v1::PartitionDescription {
-        partition,
-        error: None,
-        leader: described.leader.get(),
-        leader_epoch: described.leader_epoch.get(),
-        log_start_offset: described.log_start.get(),
-        high_watermark: described.high_watermark.get(),
-        log_end_offset: described.log_end.get(),
-        size_bytes: described.size_bytes,
-        tier: described.tier.map(Into::into),
-        replicas: described.replicas.into_iter().map(Into::into).collect(),
+    match result {
+        Ok(described) => described.into(),
+        Err(error) => v1::PartitionDescription { partition, error: Some(error.into()), ..Default::default() },
     }
 }
 
 pub(super) fn described_partition_from_wire(
-    it: v1::PartitionDescription,
-) -> (PartitionId, Result<DescribedPartition, RequestError>) {
-    let partition = PartitionId::new(it.partition);
-    if let Some(error) = it.error {
-        return (partition, Err(error.into()));
+    wire: v1::PartitionDescription,
+) -> (PartitionId, Result<PartitionDescription, RequestError>) {
+    let partition = PartitionId::new(wire.partition);
+    match wire.error {
+        Some(error) => (partition, Err(error.into())),
+        None => (partition, Ok(wire.into())),
     }
-    let described = DescribedPartition {
-        leader: BrokerId::new(it.leader),
-        leader_epoch: LeaderEpoch::new(it.leader_epoch),
-        log_start: Offset::new(it.log_start_offset),
-        high_watermark: Offset::new(it.high_watermark),
-        log_end: Offset::new(it.log_end_offset),
-        size_bytes: it.size_bytes,
-        tier: it.tier.map(Into::into),
-        replicas: it.replicas.into_iter().map(Into::into).collect(),
-    };
-    (partition, Ok(described))
 }
 
 pub(super) fn broker_log_dirs(it: BrokerLogDirs) -> v1::BrokerLogDirs {

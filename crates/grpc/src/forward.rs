@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use highwater_broker::requests::{DescribedPartition, LogDir, OtherBrokers, PartitionResults};
+use highwater_broker::requests::{LogDir, OtherBrokers, PartitionDescription, PartitionResults};
 use highwater_diagnostics::{BrokerReport, CoordinatedGroups, JsonReport};
 use highwater_proto::internal::reports_client::ReportsClient;
 use highwater_proto::internal::{ReportBrokerRequest, ReportGroupsRequest};
@@ -67,7 +67,7 @@ impl OtherBrokers for GrpcBrokers {
         broker: &HostPort,
         topic: TopicId,
         partitions: Vec<PartitionId>,
-    ) -> BoxFuture<'_, Result<PartitionResults<DescribedPartition>, RequestError>> {
+    ) -> BoxFuture<'_, Result<PartitionResults<PartitionDescription>, RequestError>> {
         let mut client = self.client(broker);
         let endpoint = broker.clone();
         let partitions = partitions.iter().map(|partition| partition.get()).collect();

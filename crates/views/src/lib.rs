@@ -31,5 +31,5 @@ pub use mirrors::{
     MirrorStep, MirrorTopicState, MirrorTopicStatus, MirrorVerification, PlannedMirrorTopic,
 };
 pub use moves::MovingPartition;
-pub use replicas::ReplicaProgress;
+pub use replicas::{PartitionDescription, ReplicaProgress};
 pub use stops::StopBlocker;

@@ -11,10 +11,10 @@ use highwater_metadata::{
 };
 use highwater_security::{Operation, Principal};
 use highwater_types::{
-    BrokerId, ConfigKeyInfo, ErrorCode, HostPort, LeaderEpoch, Offset, PartitionId, RequestError, TierStatus,
-    TopicConfig, TopicId, TopicPartition, is_internal_topic, listed_topic_configs,
+    BrokerId, ConfigKeyInfo, ErrorCode, HostPort, Offset, PartitionId, RequestError, TopicConfig, TopicId,
+    TopicPartition, is_internal_topic, listed_topic_configs,
 };
-use highwater_views::{ConfigEntry, ReplicaProgress};
+use highwater_views::{ConfigEntry, PartitionDescription};
 
 use super::{Caller, LogDir, unexpected_response};
 use crate::access::AccessControl;
@@ -24,7 +24,7 @@ use crate::controller_link::{ClusterLink, Isolation};
 /// The partitions whose logs are on this broker, as far as administration needs them.
 pub trait LocalPartitions: Send + Sync + 'static {
     /// Describes a partition. Fails if this broker does not lead it.
-    fn describe(&self, tp: TopicPartition) -> Result<DescribedPartition, RequestError>;
+    fn describe(&self, tp: TopicPartition) -> Result<PartitionDescription, RequestError>;
 
     /// Describes the data directories of this broker.
     fn log_dirs(&self) -> Vec<LogDir>;
@@ -55,7 +55,7 @@ pub trait OtherBrokers: Send + Sync + 'static {
         broker: &HostPort,
         topic: TopicId,
         partitions: Vec<PartitionId>,
-    ) -> BoxFuture<'_, Result<PartitionResults<DescribedPartition>, RequestError>>;
+    ) -> BoxFuture<'_, Result<PartitionResults<PartitionDescription>, RequestError>>;
 
     fn high_watermark(&self, leader: &HostPort, tp: TopicPartition) -> BoxFuture<'_, Result<Offset, RequestError>>;
 
@@ -87,20 +87,6 @@ pub trait OtherBrokers: Send + Sync + 'static {
         tp: TopicPartition,
         path: &str,
     ) -> BoxFuture<'_, Result<(), RequestError>>;
-}
-
-/// The state of a partition as its leader knows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DescribedPartition {
-    pub leader: BrokerId,
-    pub leader_epoch: LeaderEpoch,
-    pub log_start: Offset,
-    pub high_watermark: Offset,
-    pub log_end: Offset,
-    pub size_bytes: u64,
-    /// `None`: the topic is not tiered.
-    pub tier: Option<TierStatus>,
-    pub replicas: Vec<ReplicaProgress>,
 }
 
 /// Returns the configs of a topic, also those at their default. The caller has checked that they may be described.
@@ -384,7 +370,7 @@ impl AdminRequests {
         caller: &Caller,
         topic: TopicId,
         partitions: BTreeSet<PartitionId>,
-    ) -> Result<PartitionResults<DescribedPartition>, RequestError> {
+    ) -> Result<PartitionResults<PartitionDescription>, RequestError> {
         let image = self.link.known_image().await?;
         if partitions.len() > PARTITIONS_PER_TOPIC_MAX as usize {
             let count = partitions.len();

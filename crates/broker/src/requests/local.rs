@@ -7,31 +7,14 @@ use highwater_replica::Partitions;
 use highwater_replica::partition::partition_error;
 use highwater_storage::DataDir;
 use highwater_types::{ErrorCode, IsolationLevel, LeaderEpoch, Offset, OffsetAt, RequestError, TopicPartition};
-use highwater_views::ReplicaProgress;
+use highwater_views::PartitionDescription;
 
-use super::{DescribedPartition, LocalPartitions, LogDir};
+use super::{LocalPartitions, LogDir};
 
 impl LocalPartitions for Partitions {
-    fn describe(&self, tp: TopicPartition) -> Result<DescribedPartition, RequestError> {
-        let described = self.find(tp).and_then(|partition| Ok((partition.describe()?, partition.tier_status())));
-        let (described, tier) = described.map_err(|error| partition_error(&error, &self.image()))?;
-        let replica = |progress: &highwater_replication_core::ReplicaProgress| ReplicaProgress {
-            broker: progress.broker,
-            acknowledged_offset: progress.log_end,
-            durable_offset: progress.durable,
-            in_sync: progress.in_isr,
-            behind: progress.behind_for,
-        };
-        Ok(DescribedPartition {
-            leader: self.me(),
-            leader_epoch: described.leader_epoch,
-            log_start: described.log_start,
-            high_watermark: described.high_watermark,
-            log_end: described.log_end,
-            size_bytes: described.size_bytes,
-            tier,
-            replicas: described.replicas.iter().map(replica).collect(),
-        })
+    fn describe(&self, tp: TopicPartition) -> Result<PartitionDescription, RequestError> {
+        let described = self.find(tp).and_then(|partition| partition.describe());
+        described.map_err(|error| partition_error(&error, &self.image()))
     }
 
     fn has_bucket(&self) -> bool {

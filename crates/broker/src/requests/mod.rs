@@ -32,12 +32,12 @@ use highwater_replica::Partitions;
 use highwater_replica::partition::Verifier;
 pub use highwater_storage::ProducerDescription;
 use highwater_types::{BrokerId, ErrorCode, RequestError};
-pub use highwater_views::MovingPartition;
+pub use highwater_views::{MovingPartition, PartitionDescription};
 
 pub use self::access::{DescribedCredential, DescribedUser};
 pub use self::admin::{
-    AdminRequests, AlterTopic, CreateTopic, DescribedPartition, LocalPartitions, OtherBrokers, PartitionResults,
-    TopicToDelete, topic_config_entries,
+    AdminRequests, AlterTopic, CreateTopic, LocalPartitions, OtherBrokers, PartitionResults, TopicToDelete,
+    topic_config_entries,
 };
 pub use self::cluster::{BrokerLogDirs, LogDir};
 pub use self::deadlines::Deadlines;

@@ -10,7 +10,7 @@ use highwater_metadata::{ClusterImage, LeaderConfirmation};
 use highwater_replica::Partitions;
 use highwater_types::{BrokerId, Offset, PartitionId, TopicId, TopicPartition};
 
-use crate::requests::{DescribedPartition, OtherBrokers};
+use crate::requests::{OtherBrokers, PartitionDescription};
 
 /// The pause between two attempts doubles from the first to the second of these.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -62,9 +62,9 @@ async fn ask_leaders(
 }
 
 /// Returns `None` until every in-sync replica has fetched from this leader.
-fn confirmation(described: &DescribedPartition) -> Option<LeaderConfirmation> {
+fn confirmation(described: &PartitionDescription) -> Option<LeaderConfirmation> {
     let in_sync = described.replicas.iter().filter(|replica| replica.in_sync);
     let durable: Option<Offset> = in_sync.map(|replica| replica.durable_offset).min()?;
-    let DescribedPartition { leader_epoch, high_watermark, .. } = *described;
+    let PartitionDescription { leader_epoch, high_watermark, .. } = *described;
     Some(LeaderConfirmation { leader_epoch, high_watermark, durable: durable? })
 }

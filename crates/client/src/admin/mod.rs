@@ -35,7 +35,7 @@ pub use reassignments::{MovePlan, ReplicaMove};
 pub use transactions::{HangingTransaction, ProducerDescription, TransactionDescription};
 
 pub use topic::NewTopic;
-pub use types::{ClusterDescription, ControllerDescription, PartitionDescription, TopicAlteration, TopicConfigEntry};
+pub use types::{ClusterDescription, ControllerDescription, TopicAlteration, TopicConfigEntry};
 pub use upgrades::FinalizedUpgrade;
 
 use std::future::Future;
@@ -45,6 +45,7 @@ use std::time::Duration;
 
 use highwater_proto::{MESSAGE_SIZE_MAX, topic_id_bytes, v1};
 use highwater_types::{ControllerId, ErrorCode, HostPort, IsolationLevel, Offset, Outcome, PartitionId, TopicId};
+use highwater_views::PartitionDescription;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status};
 use v1::admin_client::AdminClient;

@@ -1,10 +1,8 @@
 //! Descriptions of the cluster, its partitions and configs.
 
 use highwater_proto::v1;
-use highwater_types::{
-    BrokerId, ControllerId, ErrorCode, HostPort, LeaderEpoch, MetadataVersion, Offset, PartitionId, TierStatus,
-};
-use highwater_views::{ConfigEntry, ReplicaProgress};
+use highwater_types::{ControllerId, HostPort, MetadataVersion};
+use highwater_views::ConfigEntry;
 
 use crate::metadata::{BrokerMetadata, broker_from_wire};
 
@@ -57,50 +55,6 @@ impl TopicAlteration {
 
 /// A config of a topic.
 pub type TopicConfigEntry = ConfigEntry;
-
-/// A partition, as its leader reports it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct PartitionDescription {
-    /// The partition's id.
-    pub partition: PartitionId,
-    /// Why the other fields are not known, if they are not. An example is that the partition has no leader.
-    pub error: Option<(ErrorCode, String)>,
-    /// The broker that leads the partition.
-    pub leader: Option<BrokerId>,
-    /// The current leader epoch. It grows with each new leader.
-    pub leader_epoch: LeaderEpoch,
-    /// The log start offset: the first offset in the log.
-    pub log_start_offset: Offset,
-    /// The high watermark: records below it are committed, and can be read.
-    pub high_watermark: Offset,
-    /// The log end offset: the offset after the leader's last record.
-    pub log_end_offset: Offset,
-    /// The size of the log on the leader's disk, in bytes.
-    pub size_bytes: u64,
-    /// The records in the bucket. `None`: the topic is not tiered.
-    pub tier: Option<TierStatus>,
-    /// The progress of each replica.
-    pub replicas: Vec<ReplicaProgress>,
-}
-
-impl From<v1::PartitionDescription> for PartitionDescription {
-    fn from(wire: v1::PartitionDescription) -> Self {
-        let error = wire.error.map(|error| (error.error_code(), error.message));
-        Self {
-            partition: PartitionId::new(wire.partition),
-            leader: if error.is_none() { Some(BrokerId::new(wire.leader)) } else { None },
-            error,
-            leader_epoch: LeaderEpoch::new(wire.leader_epoch),
-            log_start_offset: Offset::new(wire.log_start_offset),
-            high_watermark: Offset::new(wire.high_watermark),
-            log_end_offset: Offset::new(wire.log_end_offset),
-            size_bytes: wire.size_bytes,
-            tier: wire.tier.map(Into::into),
-            replicas: wire.replicas.into_iter().map(Into::into).collect(),
-        }
-    }
-}
 
 /// The nodes of a cluster, and the state of its partitions as a whole.
 #[derive(Debug, Clone, PartialEq, Eq)]

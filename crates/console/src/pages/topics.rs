@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Extension;
 use axum::extract::Path;
-use highwater_broker::requests::{DescribedPartition, topic_config_entries};
+use highwater_broker::requests::{PartitionDescription, topic_config_entries};
 use highwater_diagnostics::{GroupReport, Subject};
 use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 use highwater_types::{Offset, PartitionId, RequestError, TopicPartition, is_internal_topic};
@@ -74,7 +74,7 @@ pub async fn show(Extension(context): Extension<PageContext>, Path(name): Path<S
         .filter(|(group, _)| context.sees_group(group.group.as_str()))
         .collect();
     let next_offsets = next_offsets(readers.iter().map(|(group, _)| *group));
-    let lane = |(partition, state): (PartitionId, Result<DescribedPartition, RequestError>)| {
+    let lane = |(partition, state): (PartitionId, Result<PartitionDescription, RequestError>)| {
         let readers = next_offsets.get(&TopicPartition::new(topic.id, partition)).cloned().unwrap_or_default();
         Some(Lane {
             partition: partition.get(),
@@ -117,19 +117,20 @@ fn next_offsets<'a>(groups: impl Iterator<Item = &'a GroupReport>) -> BTreeMap<T
     next
 }
 
-fn lane_offsets(state: &DescribedPartition, readers: Vec<(usize, i64)>) -> LaneOffsets {
-    let leader = LaneReplica { broker: state.leader, end: Some(state.log_end.get()), is_in_sync: true };
-    let followers = state.replicas.iter().filter(|replica| replica.broker != state.leader);
+fn lane_offsets(state: &PartitionDescription, readers: Vec<(usize, i64)>) -> LaneOffsets {
+    let leader =
+        state.leader.map(|broker| LaneReplica { broker, end: Some(state.log_end_offset.get()), is_in_sync: true });
+    let followers = state.replicas.iter().filter(|replica| Some(replica.broker) != state.leader);
     let followers = followers.map(|replica| LaneReplica {
         broker: replica.broker,
         end: replica.acknowledged_offset.map(Offset::get),
         is_in_sync: replica.in_sync,
     });
     LaneOffsets {
-        start: state.log_start.get(),
+        start: state.log_start_offset.get(),
         high_watermark: state.high_watermark.get(),
-        end: state.log_end.get(),
-        replicas: std::iter::once(leader).chain(followers).collect(),
+        end: state.log_end_offset.get(),
+        replicas: leader.into_iter().chain(followers).collect(),
         readers,
         tier: state.tier.clone(),
     }

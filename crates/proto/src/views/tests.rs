@@ -187,6 +187,26 @@ fn a_move_converts_without_loss_and_needs_a_topic_id() {
 }
 
 #[test]
+fn a_partition_converts_without_loss_and_has_no_leader_after_an_error() {
+    let led = v1::PartitionDescription {
+        partition: 1,
+        error: None,
+        leader: 2,
+        leader_epoch: 3,
+        log_start_offset: 4,
+        high_watermark: 5,
+        log_end_offset: 6,
+        size_bytes: 7,
+        replicas: vec![v1::ReplicaProgress::default()],
+        tier: Some(v1::TierStatus::default()),
+    };
+    assert_eq!(v1::PartitionDescription::from(PartitionDescription::from(led.clone())), led);
+    let failed = v1::PartitionDescription { error: Some(v1::Error::new(ErrorCode::NotLeader, "moved")), ..led };
+    let failed = PartitionDescription::from(failed);
+    assert_eq!((failed.leader, failed.error), (None, Some((ErrorCode::NotLeader, "moved".to_owned()))));
+}
+
+#[test]
 fn the_progress_of_a_replica_keeps_its_json() {
     let known = v1::ReplicaProgress {
         broker_id: 1,

@@ -1,21 +1,11 @@
 //! Descriptions of partitions, for administrators and metrics.
 
 use highwater_metadata::LogExtent;
-use highwater_replication_core::{ReplicaProgress, last_epoch};
+use highwater_replication_core::last_epoch;
 use highwater_types::{LeaderEpoch, Offset};
+use highwater_views::{PartitionDescription, ReplicaProgress};
 
 use super::{Partition, PartitionError};
-
-/// The state of a partition as its leader knows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionDescription {
-    pub leader_epoch: LeaderEpoch,
-    pub log_start: Offset,
-    pub high_watermark: Offset,
-    pub log_end: Offset,
-    pub size_bytes: u64,
-    pub replicas: Vec<ReplicaProgress>,
-}
 
 /// The size of one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,14 +29,23 @@ impl Partition {
         let mut state = self.lock();
         let log_start = state.log_start();
         let (leader, log) = state.as_leader(self.context.me, LeaderEpoch::NONE)?;
-        Ok(PartitionDescription {
-            leader_epoch: leader.leader_epoch(),
-            log_start,
-            high_watermark: leader.high_watermark(),
-            log_end: log.end_offset(),
-            size_bytes: log.size_bytes(),
-            replicas: leader.progress(),
-        })
+        let replica = |progress: &highwater_replication_core::ReplicaProgress| ReplicaProgress {
+            broker: progress.broker,
+            acknowledged_offset: progress.log_end,
+            durable_offset: progress.durable,
+            in_sync: progress.in_isr,
+            behind: progress.behind_for,
+        };
+        let mut described = PartitionDescription::new(self.tp.partition, leader.leader_epoch());
+        described.leader = Some(self.context.me);
+        described.log_start_offset = log_start;
+        described.high_watermark = leader.high_watermark();
+        described.log_end_offset = log.end_offset();
+        described.size_bytes = log.size_bytes();
+        described.replicas = leader.progress().iter().map(replica).collect();
+        drop(state);
+        described.tier = self.tier_status();
+        Ok(described)
     }
 
     /// Returns how far this replica's log goes, in any role.

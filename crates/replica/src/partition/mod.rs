@@ -75,7 +75,7 @@ pub(crate) use change_dir::{PAUSE_MAX, TakeOutcome};
 pub(crate) use compact::CompactionPlan;
 pub use coordinate::{LeaderPositions, OwnAppend};
 pub use delays::{LaggingFollower, OldestTransaction};
-pub use describe::{PartitionDescription, ReplicaSize};
+pub use describe::ReplicaSize;
 pub use error::{PartitionError, current_leader, partition_error};
 pub use fetch::ReadBounds;
 pub use fetch::{CaughtUp, FetchFrom, NearbyBrokers, PartitionRead};

@@ -122,7 +122,7 @@ async fn deleted_records_are_unreadable_at_once_and_the_request_returns_when_no_
     assert_eq!(error.valid_offsets(), Some((Offset::ZERO, Offset::new(1))));
 
     let deleted = tokio::spawn(async move { partition.delete_records(None).await.unwrap() });
-    eventually(|| test.partition(tp).describe().unwrap().log_start == Offset::new(1)).await;
+    eventually(|| test.partition(tp).describe().unwrap().log_start_offset == Offset::new(1)).await;
     assert_eq!(list_offset(&test, tp, At::Earliest(true)).await.offset, 1);
     assert_eq!(error_code(&test.fetch(tp, 0).await.partitions[0].error), ErrorCode::OffsetOutOfRange);
     assert!(!deleted.is_finished(), "the follower still has the deleted record");

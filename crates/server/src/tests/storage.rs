@@ -546,7 +546,7 @@ async fn retention_by_size_deletes_the_oldest_records_and_reads_of_them_fail() {
         test.produce_to(tp, Acks::All, batch(&[&"x".repeat(500)])).await;
     }
     eventually(|| test.partition(tp).describe().unwrap().size_bytes < 3 * 4096).await;
-    let start = test.partition(tp).describe().unwrap().log_start.get();
+    let start = test.partition(tp).describe().unwrap().log_start_offset.get();
     assert!(start > 0);
     assert_eq!(error_code(&test.fetch(tp, 0).await.partitions[0].error), ErrorCode::OffsetOutOfRange);
     assert_eq!(test.read(tp, start).await[0].0, start);
@@ -567,7 +567,7 @@ async fn a_wrong_clock_deletes_nothing_that_is_young_by_the_cluster_s_time() {
     test.set_cluster_time(wall - 31 * DAY_MS - DAY_MS / 2);
     test.produce_to(young, Acks::All, batch_at(&["a"], wall - 31 * DAY_MS - DAY_MS / 2)).await;
     test.set_cluster_time(wall - 31 * DAY_MS + DAY_MS / 4);
-    let start = |tp| test.partition(tp).describe().unwrap().log_start.get();
+    let start = |tp| test.partition(tp).describe().unwrap().log_start_offset.get();
     // Retention checks partitions in the order of their topic ids, so it has checked `young` before `old`.
     eventually(|| start(old) == 1).await;
     assert_eq!(start(young), 0);

@@ -105,7 +105,7 @@ async fn the_trace_of_a_slow_request_shows_each_step_and_each_follower() {
             .replicas
             .into_iter()
             .find(|replica| replica.broker == BrokerId::new(2))
-            .and_then(|replica| replica.log_end)
+            .and_then(|replica| replica.acknowledged_offset)
     };
     eventually(|| follower_end() == Some(Offset::ZERO)).await;
     two.disk.stall(true);

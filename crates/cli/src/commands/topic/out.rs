@@ -1,7 +1,8 @@
 //! Prints topics, as text or as JSON.
 
-use highwater_client::{BrokerId, ConfigEntry, MoveReason, PartitionDescription, ReplicaProgress, TopicMetadata};
-use serde::Serialize;
+use highwater_client::{BrokerId, ConfigEntry, MoveReason, PartitionDescription, TopicMetadata};
+use serde::ser::SerializeMap as _;
+use serde::{Serialize, Serializer};
 
 use crate::commands::tier::TierOut;
 use crate::output::{format_bytes, format_facts, format_table, join_or_dash};
@@ -30,8 +31,8 @@ pub struct PartitionOut {
     #[serde(rename = "move", skip_serializing_if = "Option::is_none")]
     moving: Option<MoveOut>,
     /// The log as the leader sees it. Absent if the leader was not asked, or if there is none.
-    #[serde(flatten, skip_serializing_if = "Option::is_none")]
-    log: Option<LogOut>,
+    #[serde(flatten, serialize_with = "serialize_log")]
+    log: Option<PartitionDescription>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
@@ -43,15 +44,20 @@ struct MoveOut {
     reason: MoveReason,
 }
 
-#[derive(Debug, Serialize)]
-struct LogOut {
-    log_start_offset: i64,
-    high_watermark: i64,
-    log_end_offset: i64,
-    size_bytes: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tier: Option<TierOut>,
-    replica_progress: Vec<ReplicaProgress>,
+/// Writes the fields that only the partition's leader knows.
+fn serialize_log<S: Serializer>(log: &Option<PartitionDescription>, serializer: S) -> Result<S::Ok, S::Error> {
+    let mut fields = serializer.serialize_map(None)?;
+    if let Some(log) = log {
+        fields.serialize_entry("log_start_offset", &log.log_start_offset)?;
+        fields.serialize_entry("high_watermark", &log.high_watermark)?;
+        fields.serialize_entry("log_end_offset", &log.log_end_offset)?;
+        fields.serialize_entry("size_bytes", &log.size_bytes)?;
+        if let Some(tier) = &log.tier {
+            fields.serialize_entry("tier", &TierOut::from(tier.clone()))?;
+        }
+        fields.serialize_entry("replica_progress", &log.replicas)?;
+    }
+    fields.end()
 }
 
 impl TopicOut {
@@ -103,24 +109,17 @@ impl TopicOut {
     pub fn add_descriptions(&mut self, described: Vec<PartitionDescription>) {
         for it in described {
             let Some(partition) = self.partitions.get_mut(it.partition.get() as usize) else { continue };
-            if let Some((code, message)) = it.error {
-                partition.error = Some(format!("{message} ({code})"));
-                continue;
+            match &it.error {
+                Some((code, message)) => partition.error = Some(format!("{message} ({code})")),
+                None => partition.log = Some(it),
             }
-            partition.log = Some(LogOut {
-                log_start_offset: it.log_start_offset.get(),
-                high_watermark: it.high_watermark.get(),
-                log_end_offset: it.log_end_offset.get(),
-                size_bytes: it.size_bytes,
-                tier: it.tier.map(TierOut::from),
-                replica_progress: it.replicas,
-            });
         }
     }
 
     /// Formats a table of the records in the bucket. Returns an empty text if the topic is not tiered.
     fn tier_text(&self) -> String {
-        let tiers = || self.partitions.iter().filter_map(|row| Some((row.partition, row.log.as_ref()?.tier.as_ref()?)));
+        let tier_of = |row: &PartitionOut| Some((row.partition, TierOut::from(row.log.as_ref()?.tier.clone()?)));
+        let tiers = || self.partitions.iter().filter_map(tier_of);
         if tiers().next().is_none() {
             return String::new();
         }
@@ -133,7 +132,8 @@ impl TopicOut {
     /// Formats the topic as text: its properties, a table of its partitions, and a table of its configs if there are
     /// any.
     pub fn to_text(&self) -> String {
-        let of_log = |it: &PartitionOut, get: fn(&LogOut) -> String| it.log.as_ref().map_or("-".to_owned(), get);
+        let of_log =
+            |it: &PartitionOut, get: fn(&PartitionDescription) -> String| it.log.as_ref().map_or("-".to_owned(), get);
         let rows = self.partitions.iter().map(|partition| {
             vec![
                 partition.partition.to_string(),
@@ -209,6 +209,16 @@ mod tests {
             configs: Default::default(),
             defaulted_configs: Default::default(),
         })
+    }
+
+    #[test]
+    fn the_json_of_a_partition_has_its_log_once_the_leader_has_described_it() {
+        let json = |topic: &TopicOut| serde_json::to_string(&topic.partitions[0]).unwrap();
+        let mut topic = moving_topic(&[1]);
+        assert!(json(&topic).ends_with(r#""reason":"disk_space"}}"#));
+        topic.add_descriptions(vec![PartitionDescription::new(PartitionId::new(0), LeaderEpoch::FIRST)]);
+        let log = r#""log_start_offset":0,"high_watermark":0,"log_end_offset":0,"size_bytes":0,"replica_progress":[]}"#;
+        assert!(json(&topic).ends_with(log));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use highwater_broker::access::AccessControl;
 use highwater_broker::controller_link::LinkConfig;
 use highwater_broker::requests::{
-    AdminRequests, DescribedPartition, InsightRequests, LocalPartitions, LogDir, OtherBrokers, SelfReport,
+    AdminRequests, InsightRequests, LocalPartitions, LogDir, OtherBrokers, PartitionDescription, SelfReport,
 };
 use highwater_diagnostics::{BrokerReport, CoordinatedGroups, DataDirReport};
 use highwater_env::{ListenerRole, Net, TcpNet};
@@ -44,17 +44,10 @@ impl LocalPartitions for Local {
         false
     }
 
-    fn describe(&self, _: TopicPartition) -> Result<DescribedPartition, RequestError> {
-        Ok(DescribedPartition {
-            tier: None,
-            leader: BrokerId::new(self.leader),
-            leader_epoch: LeaderEpoch::FIRST,
-            log_start: Offset::ZERO,
-            high_watermark: Offset::ZERO,
-            log_end: Offset::ZERO,
-            size_bytes: 0,
-            replicas: Vec::new(),
-        })
+    fn describe(&self, tp: TopicPartition) -> Result<PartitionDescription, RequestError> {
+        let mut described = PartitionDescription::new(tp.partition, LeaderEpoch::FIRST);
+        described.leader = Some(BrokerId::new(self.leader));
+        Ok(described)
     }
 
     fn log_dirs(&self) -> Vec<LogDir> {
