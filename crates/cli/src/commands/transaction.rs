@@ -131,8 +131,7 @@ fn partitions_text(transaction: &TransactionDescription) -> String {
 impl List {
     async fn list(self) -> Outcome {
         let mut rows = self.connect.connect().await?.admin().list_transactions().await?;
-        let is_open = |state: &str| matches!(state, "Ongoing" | "PrepareCommit" | "PrepareAbort");
-        rows.retain(|row| !self.open || is_open(&row.state));
+        rows.retain(|row| !self.open || row.is_open());
         self.output.print(&rows, |rows| {
             format_table(
                 &["transactional id", "#producer", "#epoch", "state", "started", "partitions", "#coordinator"],

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use highwater_proto::{topic_id_bytes, v1};
+use highwater_proto::{convert, topic_id_bytes, v1};
 use highwater_types::{
     BrokerId, ErrorCode, Offset, PartitionId, ProducerId, TRANSACTIONS_TOPIC, TimestampMs, TopicName, TopicPartition,
 };
@@ -42,6 +42,17 @@ pub struct TransactionDescription {
     pub coordinator: u32,
 }
 
+impl TransactionDescription {
+    /// Returns whether a transaction has begun, and not all of its partitions have their marker yet.
+    pub fn is_open(&self) -> bool {
+        is_open(&self.state)
+    }
+}
+
+fn is_open(state: &str) -> bool {
+    matches!(state, "Ongoing" | "PrepareCommit" | "PrepareAbort")
+}
+
 /// Writes partitions as in `["orders/3"]`.
 fn serialize_partitions<S: Serializer>(
     partitions: &[(TopicName, PartitionId)],
@@ -66,6 +77,13 @@ pub struct ProducerDescription {
     pub coordinator_epoch: i32,
     /// The offset at which the producer's open transaction begins. `None` if there is none.
     pub transaction_start: Option<Offset>,
+}
+
+convert! {
+    ProducerDescription = v1::ProducerInfo {
+        producer_id, producer_epoch, last_sequence, last_timestamp: last_timestamp_ms, coordinator_epoch,
+        transaction_start: transaction_start_offset,
+    }
 }
 
 /// An open transaction in a partition that no coordinator knows of. Nobody will end it by itself, and `read_committed`
@@ -125,7 +143,7 @@ impl Admin {
         };
         let response =
             call_leader(&self.client, &what, topic, partition, send).await.map_err(AdminError::without_effect)?;
-        Ok(response.producers.into_iter().map(producer_from_wire).collect())
+        Ok(response.producers.into_iter().map(ProducerDescription::from).collect())
     }
 
     /// Finds hanging transactions in the partitions of a topic, or of all topics for `None`.
@@ -169,7 +187,7 @@ impl Admin {
         let coordinated: BTreeSet<(ProducerId, TopicPartition)> = responses
             .into_iter()
             .flat_map(|(_, response)| response.transactions)
-            .filter(|info| matches!(&*info.state, "Ongoing" | "PrepareCommit" | "PrepareAbort"))
+            .filter(|info| is_open(&info.state))
             .flat_map(|info| {
                 let producer = ProducerId::new(info.producer_id);
                 partition_ids(&info.partitions).into_iter().map(move |partition| (producer, partition))
@@ -246,17 +264,6 @@ fn check_complete(responses: &[(BrokerId, v1::ListTransactionsResponse)]) -> Res
         None => "no broker is online".to_owned(),
     };
     Err(AdminError::new("find hanging transactions", ErrorCode::CoordinatorNotAvailable, why).without_effect())
-}
-
-fn producer_from_wire(info: v1::ProducerInfo) -> ProducerDescription {
-    ProducerDescription {
-        producer_id: ProducerId::new(info.producer_id),
-        producer_epoch: info.producer_epoch,
-        last_sequence: info.last_sequence,
-        last_timestamp: TimestampMs::new(info.last_timestamp_ms),
-        coordinator_epoch: info.coordinator_epoch,
-        transaction_start: Some(info.transaction_start_offset).filter(|at| *at >= 0).map(Offset::new),
-    }
 }
 
 #[cfg(test)]
