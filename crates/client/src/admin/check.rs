@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_proto::v1;
+use highwater_proto::{Wire, convert, v1};
 use highwater_types::{BrokerId, ControllerId};
 use highwater_views::{BrokerStatus, DataDirCheck};
 
@@ -58,25 +58,21 @@ impl Admin {
     }
 }
 
+convert! {
+    ControllerCheck = v1::ControllerCheck { id: controller_id, is_unreachable, unreachable_for: unreachable_ms }
+}
+
+convert! {
+    BrokerCheck = v1::BrokerCheck { id: broker_id, status, status_for: status_ms, is_drained: drained, data_dirs: dirs }
+}
+
 impl From<v1::CheckClusterResponse> for ClusterCheck {
     fn from(wire: v1::CheckClusterResponse) -> Self {
-        let controller = |controller: v1::ControllerCheck| ControllerCheck {
-            id: ControllerId::new(controller.controller_id),
-            is_unreachable: controller.is_unreachable,
-            unreachable_for: controller.unreachable_ms.map(Duration::from_millis),
-        };
-        let broker = |broker: v1::BrokerCheck| BrokerCheck {
-            id: BrokerId::new(broker.broker_id),
-            status: broker.status().into(),
-            status_for: broker.status_ms.map(Duration::from_millis),
-            is_drained: broker.drained,
-            data_dirs: broker.dirs.into_iter().map(DataDirCheck::from).collect(),
-        };
         Self {
             cluster: wire.cluster.unwrap_or_default().into(),
             problems: wire.problems,
-            controllers: wire.controllers.into_iter().map(controller).collect(),
-            brokers: wire.brokers.into_iter().map(broker).collect(),
+            controllers: Wire::from_wire(wire.controllers),
+            brokers: Wire::from_wire(wire.brokers),
         }
     }
 }

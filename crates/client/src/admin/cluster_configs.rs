@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_proto::v1::cluster_configs_client::ClusterConfigsClient;
-use highwater_proto::{MESSAGE_SIZE_MAX, v1};
+use highwater_proto::{MESSAGE_SIZE_MAX, Wire, convert, v1};
 use highwater_types::TimestampMs;
 
 use crate::setters::setters;
@@ -60,20 +60,17 @@ pub struct AffectedTopic {
     pub may_lose_records: bool,
 }
 
+convert! { ClusterConfigEntry = v1::ClusterConfigEntry { key, value, overridden, help, reverts_at: reverts_at_ms } }
+
+convert! { AffectedTopic = v1::AffectedTopic { name, may_lose_records } }
+
 impl Admin {
     /// Returns all cluster configs by name. Needs the permission `DescribeConfigs` on the cluster.
     pub async fn describe_cluster_configs(&self) -> Result<Vec<ClusterConfigEntry>, AdminError> {
         let send = |channel| async move {
             ClusterConfigsClient::new(channel).describe_cluster_configs(v1::DescribeClusterConfigsRequest {}).await
         };
-        let entry = |v1::ClusterConfigEntry { key, value, overridden, help, reverts_at_ms }| ClusterConfigEntry {
-            key,
-            value,
-            overridden,
-            help,
-            reverts_at: reverts_at_ms.map(TimestampMs::new),
-        };
-        Ok(self.call_read_only("describe the cluster configs", send).await?.configs.into_iter().map(entry).collect())
+        Ok(Wire::from_wire(self.call_read_only("describe the cluster configs", send).await?.configs))
     }
 
     /// Applies all changes or none, and returns the affected topics by name. Needs the permission `AlterConfigs` on the
@@ -84,15 +81,12 @@ impl Admin {
             unset: change.unset,
             accept_deletion: change.accept_deletion,
             validate_only: change.validate_only,
-            revert_after_ms: change.revert_after.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
+            revert_after_ms: change.revert_after.into_wire(),
         };
         let send = |channel| async move {
             let mut client = ClusterConfigsClient::new(channel).max_decoding_message_size(MESSAGE_SIZE_MAX);
             client.alter_cluster_configs(request.clone()).await
         };
-        let topics = self.call_change("alter the cluster configs", send).await?.topics.into_iter();
-        Ok(topics
-            .map(|v1::AffectedTopic { name, may_lose_records }| AffectedTopic { name, may_lose_records })
-            .collect())
+        Ok(Wire::from_wire(self.call_change("alter the cluster configs", send).await?.topics))
     }
 }

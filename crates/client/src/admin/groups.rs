@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use highwater_proto::{topic_id_bytes, v1};
+use highwater_proto::{Wire, convert, convert_enum, topic_id_bytes, v1};
 use highwater_types::{BrokerId, ErrorCode, GROUPS_TOPIC, Offset, PartitionId, TopicId, TopicName, TopicPartition};
 use serde::{Serialize, Serializer};
 use tokio::time::Instant;
@@ -329,28 +329,20 @@ impl Admin {
     }
 }
 
-impl From<v1::ListedGroup> for GroupListing {
-    fn from(group: v1::ListedGroup) -> Self {
-        let protocol = match group.kind() {
-            v1::GroupKind::Classic => GroupProtocol::Classic,
-            v1::GroupKind::Share => GroupProtocol::Share,
-            v1::GroupKind::Consumer | v1::GroupKind::Unspecified => GroupProtocol::Consumer,
-        };
-        Self { group_id: group.group_id, protocol, state: group.state, protocol_type: group.protocol_type }
-    }
-}
+convert! { GroupListing = v1::ListedGroup { group_id, protocol: kind, protocol_type, state } }
+
+convert_enum! { GroupProtocol = v1::GroupKind { Consumer, Classic, Share } Unspecified => Consumer }
 
 fn member_from_wire(member: v1::DescribedMember, names: &BTreeMap<TopicId, TopicName>) -> MemberDescription {
     let named =
         |assignment: Option<v1::GroupAssignment>| partitions_by_name(&assignment.unwrap_or_default().partitions, names);
-    let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     let subscription = member.subscription.unwrap_or_default();
     MemberDescription {
         member_id: member.member_id,
-        instance_id: non_empty(member.instance_id),
+        instance_id: Wire::from_wire(member.instance_id),
         client_id: member.client_id,
         client_host: member.client_host,
-        rack: non_empty(member.rack_id),
+        rack: Wire::from_wire(member.rack_id),
         epoch: member.member_epoch,
         topics: subscription.topics,
         topic_pattern: subscription.topic_pattern,
