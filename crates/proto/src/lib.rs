@@ -12,7 +12,6 @@ mod error;
 mod ids;
 mod inbound;
 mod metadata_update;
-mod move_reason;
 pub mod queue;
 pub mod relay;
 mod request_limits;

@@ -1,6 +1,6 @@
 //! Moves of replicas to other brokers, and the removal of brokers.
 
-use highwater_proto::{PartitionKey, topic_id_bytes, v1};
+use highwater_proto::{PartitionKey, Wire, topic_id_bytes, v1};
 use highwater_types::{BrokerId, MoveReason, TopicPartition};
 use highwater_views::MovingPartition;
 
@@ -128,8 +128,8 @@ impl Admin {
                 partition: topic_partition(what, &it)?,
                 reason: it.reason().into(),
                 topic: it.topic,
-                from: brokers(it.replicas),
-                to: brokers(it.target),
+                from: Wire::from_wire(it.replicas),
+                to: Wire::from_wire(it.target),
             })
         };
         let impossible =
@@ -164,7 +164,7 @@ fn reassignment(
         topic_id: topic_id_bytes(partition.topic),
         partition: partition.partition.get(),
         target,
-        reason: v1::MoveReason::from(reason).into(),
+        reason: reason.into_wire(),
         planned_from: Vec::new(),
     }
 }
@@ -183,8 +183,4 @@ fn results(what: &str, response: &v1::ReassignPartitionsResponse) -> Vec<Result<
 
 fn topic_partition(what: &str, message: &impl PartitionKey) -> Result<TopicPartition, AdminError> {
     message.topic_partition().map_err(|error| AdminError::from_wire(what, &error.into()))
-}
-
-fn brokers(ids: Vec<u32>) -> Vec<BrokerId> {
-    ids.into_iter().map(BrokerId::new).collect()
 }

@@ -1,24 +1,29 @@
 //! Converts moves of replicas.
 
-use highwater_types::BrokerId;
+use highwater_types::MoveReason;
 use highwater_views::MovingPartition;
 
-use crate::{PartitionKey as _, ProtocolError, topic_id_bytes, v1};
+use crate::{PartitionKey as _, ProtocolError, Wire, convert_enum, topic_id_bytes, v1};
+
+convert_enum! {
+    MoveReason = v1::MoveReason {
+        Removal, ClusterGrowth, Racks, DiskSpace, Load, Leaders, Traffic, Requested, Unknown: Unspecified,
+    }
+}
 
 impl From<MovingPartition> for v1::Reassignment {
     fn from(moving: MovingPartition) -> Self {
-        let numbers = |brokers: Vec<BrokerId>| brokers.into_iter().map(BrokerId::get).collect();
         Self {
             topic_id: topic_id_bytes(moving.partition.topic),
             topic: moving.topic,
             partition: moving.partition.partition.get(),
-            replicas: numbers(moving.replicas),
-            adding: numbers(moving.adding),
-            removing: numbers(moving.removing),
-            isr: numbers(moving.isr),
-            blocked_by: numbers(moving.blocked_by),
+            replicas: moving.replicas.into_wire(),
+            adding: moving.adding.into_wire(),
+            removing: moving.removing.into_wire(),
+            isr: moving.isr.into_wire(),
+            blocked_by: moving.blocked_by.into_wire(),
             is_leader_unusable: moving.is_leader_unusable,
-            reason: v1::MoveReason::from(moving.reason).into(),
+            reason: moving.reason.into_wire(),
         }
     }
 }
@@ -27,16 +32,15 @@ impl TryFrom<v1::Reassignment> for MovingPartition {
     type Error = ProtocolError;
 
     fn try_from(wire: v1::Reassignment) -> Result<Self, ProtocolError> {
-        let brokers = |numbers: Vec<u32>| numbers.into_iter().map(BrokerId::new).collect();
         Ok(Self {
             partition: wire.topic_partition()?,
             reason: wire.reason().into(),
             topic: wire.topic,
-            replicas: brokers(wire.replicas),
-            adding: brokers(wire.adding),
-            removing: brokers(wire.removing),
-            isr: brokers(wire.isr),
-            blocked_by: brokers(wire.blocked_by),
+            replicas: Wire::from_wire(wire.replicas),
+            adding: Wire::from_wire(wire.adding),
+            removing: Wire::from_wire(wire.removing),
+            isr: Wire::from_wire(wire.isr),
+            blocked_by: Wire::from_wire(wire.blocked_by),
             is_leader_unusable: wire.is_leader_unusable,
         })
     }
