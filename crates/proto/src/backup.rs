@@ -4,115 +4,35 @@ use highwater_types::backup::{
     BackedUpRecords, BackedUpTopic, Backup, FlushProgress, PendingUpload, RestoreOptions, RestoredPartition,
     RestoredTopic,
 };
-use highwater_types::{Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
+use highwater_types::{Offset, PartitionId, TopicId, TopicPartition};
 
-use crate::{topic_id_bytes, v1};
+use crate::{convert, convert_enum, topic_id_bytes, v1};
 
-fn records_to_wire(records: BackedUpRecords) -> i32 {
-    i32::from(match records {
-        BackedUpRecords::None => v1::BackedUpRecords::None,
-        BackedUpRecords::Tiered => v1::BackedUpRecords::Tiered,
-        BackedUpRecords::Snapshots => v1::BackedUpRecords::Snapshots,
-    })
-}
+convert_enum! { BackedUpRecords = v1::BackedUpRecords { None, Tiered, Snapshots } }
 
-fn records_from_wire(records: v1::BackedUpRecords) -> BackedUpRecords {
-    match records {
-        v1::BackedUpRecords::None => BackedUpRecords::None,
-        v1::BackedUpRecords::Tiered => BackedUpRecords::Tiered,
-        v1::BackedUpRecords::Snapshots => BackedUpRecords::Snapshots,
+convert! {
+    Backup = v1::Backup {
+        name, catalog, is_own, written_at: written_at_ms, problem, topics, acls, groups,
+        groups_read_at: groups_read_at_ms,
     }
 }
 
-impl From<Backup> for v1::Backup {
-    fn from(backup: Backup) -> Self {
-        let topic = |topic: BackedUpTopic| v1::BackedUpTopic {
-            name: topic.name,
-            topic_id: topic_id_bytes(topic.id),
-            partitions: topic.partitions,
-            records: records_to_wire(topic.records),
-            bytes: topic.bytes,
-            uploaded_at_ms: topic.uploaded_at.map(TimestampMs::get),
-            deleted_at_ms: topic.deleted_at.map(TimestampMs::get),
-        };
-        let Backup { name, catalog, is_own, written_at, problem, topics, acls, groups, groups_read_at } = backup;
-        let written_at_ms = written_at.get();
-        let groups_read_at_ms = groups_read_at.map(TimestampMs::get);
-        let topics = topics.into_iter().map(topic).collect();
-        Self { name, catalog, is_own, written_at_ms, problem, topics, acls, groups, groups_read_at_ms }
+convert! {
+    BackedUpTopic = v1::BackedUpTopic {
+        name, id: topic_id, partitions, records, bytes, uploaded_at: uploaded_at_ms, deleted_at: deleted_at_ms,
     }
 }
 
-impl From<v1::Backup> for Backup {
-    fn from(wire: v1::Backup) -> Self {
-        let topic = |topic: v1::BackedUpTopic| BackedUpTopic {
-            records: records_from_wire(topic.records()),
-            name: topic.name,
-            id: TopicId::from_slice(&topic.topic_id).unwrap_or(TopicId::NIL),
-            partitions: topic.partitions,
-            bytes: topic.bytes,
-            uploaded_at: topic.uploaded_at_ms.map(TimestampMs::new),
-            deleted_at: topic.deleted_at_ms.map(TimestampMs::new),
-        };
-        let v1::Backup { name, catalog, is_own, written_at_ms, problem, topics, acls, groups, groups_read_at_ms } =
-            wire;
-        let written_at = TimestampMs::new(written_at_ms);
-        let groups_read_at = groups_read_at_ms.map(TimestampMs::new);
-        let topics = topics.into_iter().map(topic).collect();
-        Self { name, catalog, is_own, written_at, problem, topics, acls, groups, groups_read_at }
+convert! {
+    RestoreOptions = v1::RestoreOptions {
+        from, before: before_ms, own, force, accept_loss, end_before_gap, replication_factor, configs,
     }
 }
 
-impl From<RestoreOptions> for v1::RestoreOptions {
-    fn from(options: RestoreOptions) -> Self {
-        let RestoreOptions { from, before, own, force, accept_loss, end_before_gap, replication_factor, configs } =
-            options;
-        let before_ms = before.map(TimestampMs::get);
-        let configs = configs.into_iter().collect();
-        Self { from, before_ms, own, force, accept_loss, end_before_gap, replication_factor, configs }
-    }
-}
+convert! { RestoredTopic = v1::RestoreTopicResponse { name, records, partitions, existed, warnings } }
 
-impl From<v1::RestoreOptions> for RestoreOptions {
-    fn from(wire: v1::RestoreOptions) -> Self {
-        let v1::RestoreOptions {
-            from,
-            before_ms,
-            own,
-            force,
-            accept_loss,
-            end_before_gap,
-            replication_factor,
-            configs,
-        } = wire;
-        let before = before_ms.map(TimestampMs::new);
-        let configs = configs.into_iter().collect();
-        Self { from, before, own, force, accept_loss, end_before_gap, replication_factor, configs }
-    }
-}
-
-impl From<RestoredTopic> for v1::RestoreTopicResponse {
-    fn from(RestoredTopic { name, records, partitions, existed, warnings }: RestoredTopic) -> Self {
-        let partitions = partitions.into_iter().map(|partition| v1::RestoredPartition {
-            start_offset: partition.start.get(),
-            end_offset: partition.end.get(),
-            uploaded_at_ms: partition.uploaded_at.map(TimestampMs::get),
-        });
-        Self { name, records: records_to_wire(records), partitions: partitions.collect(), existed, warnings }
-    }
-}
-
-impl From<v1::RestoreTopicResponse> for RestoredTopic {
-    fn from(wire: v1::RestoreTopicResponse) -> Self {
-        let records = records_from_wire(wire.records());
-        let v1::RestoreTopicResponse { name, partitions, existed, warnings, records: _ } = wire;
-        let partitions = partitions.into_iter().map(|partition| RestoredPartition {
-            start: Offset::new(partition.start_offset),
-            end: Offset::new(partition.end_offset),
-            uploaded_at: partition.uploaded_at_ms.map(TimestampMs::new),
-        });
-        Self { name, records, partitions: partitions.collect(), existed, warnings }
-    }
+convert! {
+    RestoredPartition = v1::RestoredPartition { start: start_offset, end: end_offset, uploaded_at: uploaded_at_ms }
 }
 
 impl From<PendingUpload> for v1::PendingUpload {
