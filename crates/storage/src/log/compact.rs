@@ -15,7 +15,7 @@ use crate::compaction::{
     Settlement,
 };
 use crate::disk::Disk;
-use crate::error::{CorruptRange, LogError};
+use crate::error::LogError;
 use crate::segment::SealedSegment;
 
 /// Passes that are due only because of their records' age read no more of a log on average: about 1 MB/s.
@@ -212,9 +212,7 @@ impl Log {
     /// any more that were rewritten.
     fn index_of_replaced(&self, rewritten: &Rewritten) -> Option<usize> {
         let first = rewritten.old.first()?;
-        let end = rewritten.new.end;
-        let range = CorruptRange { start: first.base(), end };
-        let is_corrupt = self.corruption.iter().any(|known| known.start < range.end && range.start < known.end);
+        let is_corrupt = self.corruption.overlaps(first.base()..rewritten.new.end);
         if is_corrupt || self.running_repair.is_some() {
             return None;
         }

@@ -59,7 +59,7 @@ impl Log {
             disk: self.disk.clone(),
             segments: self.sealed.iter().cloned().chain([self.segment_at(self.end_offset())]).collect(),
             range,
-            noted: self.corruption.clone(),
+            noted: self.corruption.ranges().to_vec(),
             log_start: self.start,
             epochs: self.epochs.clone(),
             markers: LostMarkers::new(range, &self.producers.states, &self.producers.gaps)?,
@@ -68,7 +68,7 @@ impl Log {
 
     /// Replaces the corrupt range `noted` by the ranges of a [`DiscardError::OtherCorruption`].
     pub fn correct_corruption(&mut self, noted: CorruptRange, found: &[CorruptRange]) -> io::Result<()> {
-        self.checked(|log| log.corruption.retain(|known| *known != noted));
+        self.checked(|log| log.corruption.remove(noted));
         found.iter().for_each(|range| self.note_corruption(*range));
         // The producer states may lack batches that can be read now.
         self.checked(|log| log.update_repaired_producers(noted.start, noted.end))

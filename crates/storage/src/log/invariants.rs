@@ -35,12 +35,7 @@ impl Log {
                 && epochs.last().is_none_or(|(_, last)| *last <= end),
             "{tp} has the offsets {start}..{end} and the leader epochs {epochs:?}"
         );
-        let corrupt = &self.corruption;
-        invariant!(
-            corrupt.is_sorted_by_key(|range| range.start)
-                && corrupt.iter().all(|range| start <= range.start && range.start < range.end && range.end <= end),
-            "{tp} has the offsets {start}..{end} and the corrupt ranges {corrupt:?}"
-        );
+        self.corruption.check_within(tp, start..end);
         self.producers.states.check_within(tp, start..end);
     }
 

@@ -18,6 +18,7 @@ mod checkpoint;
 mod close;
 mod compact;
 mod copy;
+mod corruption;
 mod creation;
 mod discard;
 mod failure;
@@ -69,6 +70,7 @@ use crate::log_directory::{DirectoryOwner, LogOrigin};
 use crate::recovery::{self, RecoveryReport};
 use crate::segment::{ActiveSegment, SealedSegment};
 use compact::CompactionState;
+use corruption::Corruption;
 use creation::DirectoryState;
 use producers::LogProducers;
 use retention::LogStart;
@@ -120,7 +122,7 @@ pub struct Log {
     checkpoint: CheckpointFile,
     cache: AppendCache,
     page_cache: PageCacheUse,
-    corruption: Vec<CorruptRange>,
+    corruption: Corruption,
     /// Recovery truncated the log here although intact batches followed: see [`Log::possibly_truncated_at`].
     possibly_truncated_at: Option<Offset>,
     producers: LogProducers,
@@ -230,7 +232,7 @@ impl Log {
             epochs: Arc::new(recovered.epochs),
             epoch_file: recovered.epoch_file,
             checkpoint: recovered.checkpoint,
-            corruption: recovered.corruption,
+            corruption: Corruption::new(recovered.corruption),
             possibly_truncated_at: recovered.possibly_truncated_at,
             producers: LogProducers::default(),
             compaction: CompactionState::default(),
@@ -291,11 +293,11 @@ impl Log {
     }
     /// The first corrupt range, if there is any. Repairing, truncation and retention remove ranges from the list.
     pub fn corruption(&self) -> Option<CorruptRange> {
-        self.corruption.first().copied()
+        self.corruption.ranges().first().copied()
     }
     /// All corrupt ranges, in ascending order.
     pub fn corrupt_ranges(&self) -> &[CorruptRange] {
-        &self.corruption
+        self.corruption.ranges()
     }
     /// The offset from which this log may lack records, as when recovery has truncated it although intact batches
     /// followed, or has found files missing. `None` if that has not happened.
@@ -329,26 +331,13 @@ impl Log {
             if range.is_empty() {
                 return;
             }
-            if !log.corruption.iter().any(|known| known.start <= range.start && range.end <= known.end) {
+            if !log.corruption.covers(range) {
                 tracing::warn!(
                     directory = %log.dir.display(), %range,
                     "found corruption in a segment; it will be repaired from another replica if there is one"
                 );
             }
-            // Ranges that touch become one, but only within a segment: a repair job works on one segment.
-            let segment_of = |offset: Offset| log.sealed.partition_point(|sealed| sealed.end <= offset);
-            let segment = segment_of(range.start);
-            let mut joined = range;
-            log.corruption.retain(|known| {
-                let joins =
-                    known.start <= joined.end && joined.start <= known.end && segment_of(known.start) == segment;
-                if joins {
-                    joined = CorruptRange { start: joined.start.min(known.start), end: joined.end.max(known.end) };
-                }
-                !joins
-            });
-            log.corruption.push(joined);
-            log.corruption.sort_unstable();
+            log.corruption.add(range, |offset| log.sealed.partition_point(|sealed| sealed.end <= offset));
         });
     }
 

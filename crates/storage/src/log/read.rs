@@ -436,8 +436,8 @@ impl Log {
         max_bytes: usize,
         at_least_one: bool,
     ) -> Result<FileRead, CorruptRange> {
-        if let Some(range) = self.corruption.iter().find(|range| range.contains(from)) {
-            return Err(*range);
+        if let Some(range) = self.corruption.range_at(from) {
+            return Err(range);
         }
         let sealed = self.segment_at(from);
         Ok(FileRead {

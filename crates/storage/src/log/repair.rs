@@ -355,8 +355,7 @@ impl Log {
     pub fn begin_repair(&mut self, range: CorruptRange) -> Result<RepairJob, LogError> {
         self.checked(|log| {
             log.check_open()?;
-            let known = log.corruption.iter().find(|known| known.contains(range.start)).copied();
-            let range = match known {
+            let range = match log.corruption.range_at(range.start) {
                 Some(known) if !range.is_empty() => CorruptRange { end: range.end.min(known.end), ..range },
                 _ => return Err(LogError::NotCorrupt(range)),
             };
@@ -406,15 +405,7 @@ impl Log {
             let start = repaired.range.start;
             let end = repaired.range.end;
             log.note_repaired_from(start);
-            log.corruption = std::mem::take(&mut log.corruption)
-                .into_iter()
-                .flat_map(|range| {
-                    let before = CorruptRange { start: range.start, end: range.end.min(start) };
-                    let after = CorruptRange { start: range.start.max(end), end: range.end };
-                    [before, after]
-                })
-                .filter(|range| !range.is_empty())
-                .collect();
+            log.corruption.subtract(repaired.range);
             if let Err(error) = log.update_repaired_producers(start, end) {
                 tracing::warn!(
                     partition = %log.partition,

@@ -55,7 +55,7 @@ impl Log {
     /// Example: a producer writes one timestamp in microseconds instead of milliseconds. If it counted, that record
     /// would keep its segment, and all later ones, for 50,000 years.
     fn usable_timestamp(&self, sealed: &SealedSegment, now: TimestampMs) -> Option<TimestampMs> {
-        let is_corrupt = self.corruption.iter().any(|range| range.start < sealed.end && sealed.base() < range.end);
+        let is_corrupt = self.corruption.overlaps(sealed.base()..sealed.end);
         Some(sealed.max_timestamp).filter(|time| !is_corrupt && (TimestampMs::new(0)..=now).contains(time))
     }
 
@@ -225,10 +225,7 @@ impl Log {
         if self.has_durable_snapshot_from(start) {
             self.checkpoint_start = self.current_start();
         }
-        self.corruption.retain_mut(|range| {
-            range.start = range.start.max(start);
-            !range.is_empty()
-        });
+        self.corruption.truncate_before(start);
         // The file of the leader epochs is not changed, because the start offset in the checkpoint says the same.
         let mut epochs = EpochHistory::clone(&self.epochs);
         if epochs.truncate_before(start) {

@@ -151,10 +151,7 @@ impl Log {
         self.sync.on_truncated(end);
         self.high_watermark = self.high_watermark.min(end);
         self.cache.truncate_to(end);
-        self.corruption.retain_mut(|range| {
-            range.end = range.end.min(end);
-            !range.is_empty()
-        });
+        self.corruption.truncate_from(end);
         self.producers.is_outdated = true;
         let trimmed = self.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
         self.check_io(trimmed)?;
