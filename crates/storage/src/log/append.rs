@@ -214,7 +214,7 @@ impl Log {
         let first = batches.first()?.header();
         let end = self.end_offset();
         let overlaps = first.base_offset < end && end < first.next_offset();
-        if !overlaps || !(first.is_filler() || self.start == end) {
+        if !overlaps || !(first.is_filler() || self.start.offset() == end) {
             return None;
         }
         reach::mark_if(first.is_filler(), Mark::FillerClipped);

@@ -93,7 +93,7 @@ impl Log {
         let committed = self.high_watermark.max(self.compaction.recovery_point_min());
         // The corrupt ranges are not stored. Without a scan at the next start, a log with gaps would count as intact.
         let needs_no_scan = self.state == LogState::Closed && self.corruption.is_empty();
-        let start = self.checkpoint_start.offset;
+        let start = self.start.stated();
         Checkpoint {
             start_offset: start,
             recovery_point: self.sync.flushed().min(committed).max(start),

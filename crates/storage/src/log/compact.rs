@@ -84,7 +84,7 @@ impl Log {
         let config = self.config.compaction?;
         let segments = self.compactable_segments(limits)?;
         let bytes = |segments: &mut dyn Iterator<Item = &SealedSegment>| segments.map(|sealed| sealed.len).sum::<u64>();
-        let is_dirty = |sealed: &&SealedSegment| sealed.end > self.compaction.cleaned_to.max(self.start);
+        let is_dirty = |sealed: &&SealedSegment| sealed.end > self.compaction.cleaned_to.max(self.start.offset());
         let clean_bytes = bytes(&mut segments.iter().filter(|sealed| !is_dirty(sealed)));
         let dirty_bytes = bytes(&mut segments.iter().filter(is_dirty));
         // A pass that stopped short of the clean part's end would forget the tombstones there.
@@ -158,7 +158,7 @@ impl Log {
             Some(CompactionJob::new(PassPlan {
                 disk: log.disk.clone(),
                 dir: log.dir.clone(),
-                dirty_from: log.compaction.cleaned_to.max(log.start),
+                dirty_from: log.compaction.cleaned_to.max(log.start.offset()),
                 segments,
                 epochs: log.epochs.clone(),
                 producers: log.producers.states.describe().iter().map(|known| known.producer_id).collect(),

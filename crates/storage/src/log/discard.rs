@@ -60,7 +60,7 @@ impl Log {
             segments: self.sealed.iter().cloned().chain([self.segment_at(self.end_offset())]).collect(),
             range,
             noted: self.corruption.ranges().to_vec(),
-            log_start: self.start,
+            log_start: self.start.offset(),
             epochs: self.epochs.clone(),
             markers: LostMarkers::new(range, &self.producers.states, &self.producers.gaps)?,
         })

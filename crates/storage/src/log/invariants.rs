@@ -27,7 +27,7 @@ impl Log {
         self.check_segments(self.sealed.len().saturating_sub(2)..self.sealed.len());
 
         let tp = self.partition;
-        let start = self.start;
+        let start = self.start.offset();
         let end = self.end_offset();
         let epochs = self.epochs.entries();
         invariant!(
@@ -40,7 +40,9 @@ impl Log {
     }
 
     fn check_positions(&self) {
-        let Self { partition: tp, start, durable_start, high_watermark, .. } = *self;
+        let Self { partition: tp, high_watermark, .. } = *self;
+        let start = self.start.offset();
+        let durable_start = self.start.durable();
         let durable = self.sync.durable();
         let flushed = self.sync.flushed();
         let end = self.end_offset();
@@ -52,11 +54,7 @@ impl Log {
             durable_start <= start && flushed <= durable && durable <= end,
             "{tp} has the offsets {start}..{end}, {durable_start}..{durable} on disk, and is flushed to {flushed}"
         );
-        let stated = self.checkpoint_start.offset;
-        invariant!(
-            durable_start <= stated && stated <= start,
-            "{tp} starts at {start}, at {stated} for its checkpoints, and at {durable_start} on disk"
-        );
+        self.start.check_order(tp);
         // Recovery takes a fault below the recovery point for corruption, so that point must be synced.
         let checkpoint = self.checkpoint.latest();
         invariant!(

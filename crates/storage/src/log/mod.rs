@@ -32,6 +32,7 @@ mod repair;
 mod restore;
 mod retention;
 mod salvage;
+mod start;
 mod sync;
 mod sync_job;
 mod sync_state;
@@ -73,8 +74,7 @@ use compact::CompactionState;
 use corruption::Corruption;
 use creation::DirectoryState;
 use producers::LogProducers;
-use retention::LogStart;
-use sync_job::PendingRemovals;
+use start::LogStart;
 use sync_state::SyncState;
 
 /// Options for opening a log.
@@ -110,11 +110,7 @@ pub struct Log {
     config: LogConfig,
     sealed: VecDeque<SealedSegment>,
     active: ActiveSegment,
-    start: Offset,
-    /// The start that checkpoints state. It follows `start` once the producer states before that are durable.
-    checkpoint_start: LogStart,
-    /// After any crash the log starts at this offset or later.
-    durable_start: Offset,
+    start: LogStart,
     sync: SyncState,
     high_watermark: Offset,
     epochs: Arc<EpochHistory>,
@@ -130,7 +126,6 @@ pub struct Log {
     /// Bytes that were appended since the last [`Log::checkpoint`].
     bytes_since_checkpoint: u64,
     directory: DirectoryState,
-    removals: PendingRemovals,
     /// The repair job that is running.
     running_repair: Option<repair::RunningRepair>,
     /// The lowest offset from which on records were truncated or replaced since the last [`Log::copy_source`].
@@ -222,11 +217,9 @@ impl Log {
             config,
             sealed: recovered.sealed,
             active: recovered.active,
-            start: recovered.start,
-            checkpoint_start: LogStart { offset: recovered.start, removals: 0 },
             // After an unclean stop the checkpoint that was read may exist in the page cache only, so the next crash
             // can undo it.
-            durable_start: if matches!(directory, DirectoryState::Durable) { recovered.start } else { Offset::ZERO },
+            start: LogStart::new(recovered.start, matches!(directory, DirectoryState::Durable)),
             sync: SyncState::new(recovered.durable, recovered.checkpoint.latest().journal),
             high_watermark: recovered.high_watermark,
             epochs: Arc::new(recovered.epochs),
@@ -238,7 +231,6 @@ impl Log {
             compaction: CompactionState::default(),
             bytes_since_checkpoint: 0,
             directory,
-            removals: PendingRemovals::default(),
             running_repair: None,
             replaced_from: None,
             unknown_arrival_from: Offset::MAX,
@@ -261,11 +253,11 @@ impl Log {
     }
     /// The first offset that can be read. Retention and delete-records move it up.
     pub fn start_offset(&self) -> Offset {
-        self.start
+        self.start.offset()
     }
     /// After any crash the log starts at this offset or later. So records before it never come back.
     pub fn durable_start_offset(&self) -> Offset {
-        self.durable_start
+        self.start.durable()
     }
     /// The log end offset: the offset that the next record gets.
     pub fn end_offset(&self) -> Offset {
@@ -327,7 +319,8 @@ impl Log {
     /// repaired. Logs the range unless it is known, so that several reads of it cause one line.
     pub fn note_corruption(&mut self, range: CorruptRange) {
         self.checked(|log| {
-            let range = CorruptRange { start: range.start.max(log.start), end: range.end.min(log.end_offset()) };
+            let range =
+                CorruptRange { start: range.start.max(log.start.offset()), end: range.end.min(log.end_offset()) };
             if range.is_empty() {
                 return;
             }
@@ -345,7 +338,7 @@ impl Log {
     /// never truncates what is committed and synced. This is cheap: call it whenever the high watermark moves.
     pub fn note_high_watermark(&mut self, high_watermark: Offset) {
         self.checked(|log| {
-            log.high_watermark = high_watermark.clamp(log.start, log.end_offset());
+            log.high_watermark = high_watermark.clamp(log.start.offset(), log.end_offset());
             log.producers.on_high_watermark(log.high_watermark);
         });
     }

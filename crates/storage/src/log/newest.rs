@@ -162,7 +162,7 @@ impl Log {
     /// Plans a search for the newest record below offset `below`.
     pub fn newest_record(&self, below: Offset) -> NewestSearch {
         let active = self.segment_at(self.end_offset());
-        let start = self.start;
+        let start = self.start.offset();
         let all = self.sealed.iter().chain(std::iter::once(&active));
         let visible = all.filter(|sealed| sealed.end > start && sealed.base() < below && sealed.len > 0);
         let mut segments: Vec<_> = visible

@@ -98,7 +98,7 @@ impl Log {
     pub fn first_unstable_offset(&self, high_watermark: Offset) -> Option<Offset> {
         let in_doubt = self.producers.gaps.iter().filter_map(Gap::first_in_doubt);
         let first = in_doubt.chain(self.producers.states.first_unstable_offset(high_watermark)).min()?;
-        Some(first.max(self.start))
+        Some(first.max(self.start.offset()))
     }
 
     /// Returns the first offset of the oldest open transaction. It may lie before the log's start.
@@ -171,7 +171,7 @@ impl Log {
 
     /// Encodes what the log remembers of batches before its start, for [`Self::restart_at`] of another replica.
     pub fn deleted_batches(&self) -> Vec<u8> {
-        self.batches_before(self.start)
+        self.batches_before(self.start.offset())
     }
 
     /// Returns [`Self::deleted_batches`] as if the log started at `start`.
@@ -184,12 +184,12 @@ impl Log {
     /// fsyncs; rare.
     pub fn adopt_deleted_batches(&mut self, bytes: &[u8]) {
         self.checked(|log| {
-            let is_empty = log.check_open().is_ok() && log.end_offset() == log.start;
-            if !is_empty || !log.producers.states.adopt_deleted(log.start, bytes) {
+            let is_empty = log.check_open().is_ok() && log.end_offset() == log.start.offset();
+            if !is_empty || !log.producers.states.adopt_deleted(log.start.offset(), bytes) {
                 return;
             }
             reach::mark(Mark::DeletedBatchesAdopted);
-            let written = Snapshots::write_for_start(&*log.disk, &log.dir, log.start, &log.producers.states);
+            let written = Snapshots::write_for_start(&*log.disk, &log.dir, log.start.offset(), &log.producers.states);
             if let Err(error) = written.and_then(|()| log.keep_only_snapshot_at_start()) {
                 tracing::warn!(
                     partition = %log.partition, %error,
@@ -343,7 +343,7 @@ impl Log {
                 }
             })?;
         }
-        rebuilt.on_start_moved(self.start);
+        rebuilt.on_start_moved(self.start.offset());
         rebuilt.states.on_high_watermark(self.high_watermark);
         rebuilt.states.check_all_producers();
         reach::mark_if(!corrupt.is_empty(), Mark::ProducersRebuiltWithGaps);
@@ -430,14 +430,14 @@ impl Log {
         let generation = self.producers.states.generation();
         self.producers.states = states;
         self.producers.states.set_generation(generation);
-        self.producers.undo = UndoList::beginning_at(self.start);
+        self.producers.undo = UndoList::beginning_at(self.start.offset());
         self.producers.gaps.clear();
         self.keep_only_snapshot_at_start()
     }
 
     fn keep_only_snapshot_at_start(&mut self) -> io::Result<()> {
         match &mut self.producers.snapshots {
-            Some(snapshots) => snapshots.keep_only(&*self.disk, &self.dir, self.start),
+            Some(snapshots) => snapshots.keep_only(&*self.disk, &self.dir, self.start.offset()),
             None => Ok(()),
         }
     }

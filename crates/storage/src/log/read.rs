@@ -413,7 +413,7 @@ impl Log {
         max_bytes: usize,
         at_least_one: bool,
     ) -> Result<ReadPlan, ReadError> {
-        let start = self.start;
+        let start = self.start.offset();
         let end = self.end_offset();
         if from < start || from > end {
             return Err(ReadError::OffsetOutOfRange { asked: from, start, end });
@@ -470,19 +470,22 @@ impl Log {
         let active = self.segment_at(self.end_offset());
         let all = self.sealed.iter().chain(std::iter::once(&active));
         let may_hold = all.filter(|sealed| {
-            sealed.max_timestamp >= timestamp && sealed.end > self.start && sealed.base() < below && sealed.len > 0
+            sealed.max_timestamp >= timestamp
+                && sealed.end > self.start.offset()
+                && sealed.base() < below
+                && sealed.len > 0
         });
         let segments = may_hold.map(|sealed| {
             let base = sealed.base();
             let is_active = base == self.active.base();
-            let from = || self.active.index.times.search_start(base, timestamp).max(self.start);
+            let from = || self.active.index.times.search_start(base, timestamp).max(self.start.offset());
             (sealed.clone(), is_active.then(|| self.active.index.offsets.floor(base, from())))
         });
         TimestampSearch {
             disk: self.disk.clone(),
             segments: segments.collect(),
             timestamp,
-            start: self.start,
+            start: self.start.offset(),
             below,
             corruption,
         }

@@ -381,7 +381,7 @@ impl Log {
             may_be_compacted: self.may_be_compacted(),
             sealed,
             range,
-            log_start: self.start,
+            log_start: self.start.offset(),
             epochs: self.epochs.clone(),
             index_interval_bytes: self.config.index_interval_bytes,
             may_write,

@@ -150,7 +150,7 @@ impl Log {
         let dir = self.dir.clone();
         disk.create_dir_all(&dir)?;
         // Segments below the start are not restored, so the checkpoint must not count on them.
-        self.checkpoint_start = self.current_start();
+        self.start.state_current();
         let state = self.state_to_checkpoint();
         let marked =
             Checkpoint { possibly_truncated_at: state.possibly_truncated_at.or(Some(state.recovery_point)), ..state };
@@ -200,7 +200,7 @@ impl Log {
         remove_files(&*disk, &sealed.segment.paths())?;
         let segment = Segment::new(self.dir.clone(), sealed.base());
         disk.open(&segment.log_path(), OpenMode::Create)?.sync_blocking()?;
-        let lost = CorruptRange { start: sealed.base().max(self.start), end: sealed.end };
+        let lost = CorruptRange { start: sealed.base().max(self.start.offset()), end: sealed.end };
         if let Some(sealed) = self.sealed.get_mut(index) {
             sealed.segment = segment;
             sealed.len = 0;

@@ -40,14 +40,6 @@ pub struct DeletedSegment {
     pub reason: DeletionReason,
 }
 
-/// A log start offset, with the files that may be deleted once it is durable.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct LogStart {
-    pub(super) offset: Offset,
-    /// The pending removals with lower numbers are those of the segments below `offset`.
-    pub(super) removals: u64,
-}
-
 impl Log {
     /// Returns a segment's greatest timestamp, unless it is missing, before 1970, in the future, or not known because
     /// the segment is corrupt.
@@ -121,7 +113,7 @@ impl Log {
     ) -> Result<Vec<DeletedSegment>, LogError> {
         self.checked(|log| {
             let expired = log.expired_segments(now, high_watermark)?;
-            if let Some(last) = expired.last().filter(|last| last.end_offset > log.start) {
+            if let Some(last) = expired.last().filter(|last| last.end_offset > log.start.offset()) {
                 log.set_start(last.end_offset)?;
             }
             Ok(expired)
@@ -175,9 +167,13 @@ impl Log {
         self.checked(|log| {
             log.check_open()?;
             if offset > log.end_offset() {
-                return Err(LogError::OffsetOutOfRange { asked: offset, start: log.start, end: log.end_offset() });
+                return Err(LogError::OffsetOutOfRange {
+                    asked: offset,
+                    start: log.start.offset(),
+                    end: log.end_offset(),
+                });
             }
-            if offset <= log.start {
+            if offset <= log.start.offset() {
                 return Ok(());
             }
             log.create_files()?;
@@ -197,12 +193,7 @@ impl Log {
     /// That can take several syncs, so ask after each one, and request another. A deferred sync does not count, because
     /// it needs a pause first.
     pub fn has_unsynced_start(&self) -> bool {
-        let has_work = self.durable_start < self.start || self.removals.has_any(self.checkpoint_start.removals);
-        has_work && self.sync.has_unsynced_checkpoint() && !self.has_deferred_sync()
-    }
-
-    pub(super) fn current_start(&self) -> LogStart {
-        LogStart { offset: self.start, removals: self.removals.next }
+        self.start.awaits_sync() && self.sync.has_unsynced_checkpoint() && !self.has_deferred_sync()
     }
 
     fn set_start(&mut self, start: Offset) -> Result<(), LogError> {
@@ -210,12 +201,12 @@ impl Log {
             self.producers.states.oldest_open().is_some_and(|first| first < start),
             Mark::OpenTransactionDeleted,
         );
-        self.start = start;
+        self.start.advance_to(start);
         self.high_watermark = self.high_watermark.max(start);
         self.producers.on_start_moved(start);
         let segments = self.sealed.len();
         while let Some(first) = self.sealed.front().filter(|sealed| sealed.end <= start) {
-            self.removals.add(first);
+            self.start.add_removal(first);
             self.sealed.pop_front();
         }
         if self.sealed.len() < segments {
@@ -223,7 +214,7 @@ impl Log {
             let _ = self.write_producer_snapshot();
         }
         if self.has_durable_snapshot_from(start) {
-            self.checkpoint_start = self.current_start();
+            self.start.state_current();
         }
         self.corruption.truncate_before(start);
         // The file of the leader epochs is not changed, because the start offset in the checkpoint says the same.

@@ -137,18 +137,16 @@ impl Log {
         if covers_checkpoint {
             self.checkpoint.on_sync_begun();
         }
-        let removed_before = self.checkpoint_start.removals;
         Some(FileSync {
             disk: self.disk.clone(),
             files,
             paths,
             dirs,
             start: covers_checkpoint.then(|| self.checkpoint.latest().start_offset),
-            next_start: if can_delete { self.current_start() } else { self.checkpoint_start },
+            next_start: self.start.after_sync(can_delete),
             covers_names: unsynced.directory_name,
             placeholder: self.directory.placeholder().cloned(),
-            removals: (covers_checkpoint && self.removals.has_any(removed_before))
-                .then(|| (self.removals.clone(), removed_before)),
+            removals: if covers_checkpoint { self.start.due_removals() } else { None },
             page_cache: self.page_cache,
             void: unsynced.void_entries.then(|| (self.config.journal.clone(), self.entry_header())),
         })
@@ -169,9 +167,7 @@ impl Log {
             if sync.covers_names {
                 log.directory = DirectoryState::Durable;
             }
-            // If the log was emptied while the job ran, `cut_to` is 0, and the job's start is that of other records.
-            if log.checkpoint_start.offset < sync.next_start.offset.min(cut_to) {
-                log.checkpoint_start = sync.next_start;
+            if log.start.on_files_synced(sync.next_start, cut_to) {
                 log.sync.add_checkpoint();
             }
             if sync.removals.is_some_and(|(removals, before)| removals.has_any(before)) {
@@ -179,7 +175,7 @@ impl Log {
             }
             let mut written = match sync.start {
                 Some(start) => {
-                    log.durable_start = log.durable_start.max(start).min(log.checkpoint_start.offset);
+                    log.start.on_checkpoint_synced(start);
                     log.checkpoint.on_sync_succeeded(&*log.disk)
                 }
                 None => Ok(()),

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::remove_files;
-use super::retention::LogStart;
+use super::start::StartWithRemovals;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 use crate::journal::{EntryHeader, GroupId, Journal};
 use crate::placeholder;
@@ -116,7 +116,7 @@ pub(super) struct FileSync {
     /// The log start offset in the checkpoint, if the job syncs the checkpoint.
     pub(super) start: Option<Offset>,
     /// The log's start when the job began. Checkpoints may state it once the job has succeeded.
-    pub(super) next_start: LogStart,
+    pub(super) next_start: StartWithRemovals,
     pub(super) covers_names: bool,
     /// Removed once the files and their names are durable.
     pub(super) placeholder: Option<PathBuf>,

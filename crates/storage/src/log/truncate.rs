@@ -47,8 +47,8 @@ impl Log {
                 let trimmed = log.change_epochs(|epochs| epochs.truncate_from(end), EpochRecord::TruncateFrom(end));
                 return log.check_io(trimmed);
             }
-            if offset < log.start {
-                return Err(LogError::OffsetOutOfRange { asked: offset, start: log.start, end: log.end_offset() });
+            if offset < log.start.offset() {
+                return Err(LogError::OffsetOutOfRange { asked: offset, start: log.start.offset(), end });
             }
             // A read that fails in the middle of a truncation would cost the whole log.
             if let Some(range) = log.unreadable() {
@@ -80,17 +80,17 @@ impl Log {
                 return Err(LogError::Unreadable(range));
             }
             let (end, position) = match log.check_io(found)? {
-                Err((corrupt_from, _)) if corrupt_from.max(log.start) < offset => {
+                Err((corrupt_from, _)) if corrupt_from.max(log.start.offset()) < offset => {
                     let noted = log.note_corruption_of(&target);
                     log.check_io(noted)?;
-                    return Err(LogError::TruncatesIntoCorruption(corrupt_from.max(log.start)));
+                    return Err(LogError::TruncatesIntoCorruption(corrupt_from.max(log.start.offset())));
                 }
                 Ok(place) | Err(place) => place,
             };
-            if end < log.start {
+            if end < log.start.offset() {
                 // The log's start lies inside that batch, so nothing is left of the log.
                 reach::mark(Mark::TruncatedIntoStartBatch);
-                return log.restart_at(log.start, &[]);
+                return log.restart_at(log.start.offset(), &[]);
             }
 
             let settled = log.prepare_truncation(end);
@@ -216,7 +216,7 @@ impl Log {
         // Later segments are removed first, newest first, so that a crash leaves no gap before intact batches.
         let (earlier, later) = old.split_at(old.partition_point(|sealed| sealed.base() <= offset).max(1));
         later.iter().rev().try_for_each(|sealed| self.remove_segment(sealed))?;
-        self.removals.remove_all(&*self.disk)?;
+        self.start.remove_pending_segments(&*self.disk)?;
         let [path, indexes @ ..] = empty.segment.paths();
         remove_files(&*self.disk, &indexes)?;
         self.disk.rename(&empty.segment.path(EMPTY_SEGMENT), &path)?;
@@ -226,11 +226,9 @@ impl Log {
         self.cache.clear();
         self.corruption.clear();
         self.active = empty;
-        self.start = offset;
-        self.checkpoint_start = self.current_start();
+        self.start.on_emptied(offset);
         self.sync.on_emptied(offset);
         self.high_watermark = offset;
-        self.durable_start = offset;
         let clear = |epochs: &mut EpochHistory| {
             epochs.clear();
             true
