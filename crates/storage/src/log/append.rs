@@ -127,7 +127,7 @@ impl Log {
             next = header.next_offset();
         }
         self.roll_if_needed(bytes.len() as u64, &headers, self.is_roll_due(now))?;
-        self.active.first_append_at.get_or_insert(now);
+        self.segments.active_mut().first_append_at.get_or_insert(now);
         let appended = self.write_batches(&headers, vec![bytes.freeze()])?;
         self.apply_to_producers(&headers, markers);
         Ok(Appended { append_time, ..appended })
@@ -161,8 +161,8 @@ impl Log {
             let mut rest = batches;
             while let [first, later @ ..] = rest {
                 let own = Some(first.header().max_timestamp).filter(|timestamp| timestamp.get() >= 0);
-                let is_too_old = log.is_past_segment(log.active.first_timestamp, first);
-                let since = if is_too_old { own } else { log.active.first_timestamp.or(own) };
+                let is_too_old = log.is_past_segment(log.segments.active().first_timestamp, first);
+                let since = if is_too_old { own } else { log.segments.active().first_timestamp.or(own) };
                 let count = 1 + later.iter().take_while(|batch| !log.is_past_segment(since, batch)).count();
                 let part = log.write_copied(&rest[..count], is_too_old)?;
                 appended = Some(appended.map_or(part, |before| Appended {
@@ -238,34 +238,35 @@ impl Log {
             // Recovery would truncate a batch whose epoch is not in the file.
             self.epoch_file.write_waiting(&*self.disk).map_err(|error| self.handle_failed_write(error))?;
         }
-        self.active.allocate_for(total, self.config.segment_bytes);
+        let active = self.segments.active_mut();
+        active.allocate_for(total, self.config.segment_bytes);
         let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
-        if let Err(error) = self.active.file.write_at(self.active.len, &slices) {
+        if let Err(error) = active.file.write_at(active.len, &slices) {
             self.sync.add_active_segment();
             return Err(self.handle_failed_write(error));
         }
-        self.active.segment.unload_arrival();
+        active.segment.unload_arrival();
         self.sync.add_batches(base_offset, &pieces, total);
         self.config.status.spend(total);
         self.bytes_since_checkpoint += total;
 
-        let base = self.active.base();
+        let base = active.base();
         for header in headers {
             if header.max_timestamp.get() >= 0 {
-                self.active.first_timestamp.get_or_insert(header.max_timestamp);
+                active.first_timestamp.get_or_insert(header.max_timestamp);
             }
-            self.active.index.add(base, header, self.active.len, self.config.index_interval_bytes);
-            self.active.len += header.total_len() as u64;
-            self.active.end = header.next_offset();
+            active.index.add(base, header, active.len, self.config.index_interval_bytes);
+            active.len += header.total_len() as u64;
+            active.end = header.next_offset();
         }
         self.cache_pieces(headers, pieces);
-        Ok(Appended { base_offset, end_offset: self.active.end, bytes: total, append_time: None })
+        Ok(Appended { base_offset, end_offset: self.end_offset(), bytes: total, append_time: None })
     }
 
     fn cache_pieces(&mut self, headers: &[BatchHeader], pieces: Vec<Bytes>) {
         let limit = self.config.cache_bytes;
         match <[Bytes; 1]>::try_from(pieces) {
-            Ok([all]) => self.cache.push(headers[0].base_offset, self.active.end, all, limit),
+            Ok([all]) => self.cache.push(headers[0].base_offset, self.segments.active().end, all, limit),
             Err(each) => headers.iter().zip(each).for_each(|(header, bytes)| {
                 self.cache.push(header.base_offset, header.next_offset(), bytes, limit);
             }),
@@ -274,12 +275,13 @@ impl Log {
 
     /// Starts a new segment if the active one has no room for `total` more bytes, or `is_too_old`.
     fn roll_if_needed(&mut self, total: u64, headers: &[BatchHeader], is_too_old: bool) -> Result<(), AppendError> {
-        let too_large = self.active.len > 0 && self.active.len + total > self.config.segment_bytes;
-        let last = headers.last().map_or(self.active.end, BatchHeader::last_offset);
+        let active = self.segments.active();
+        let too_large = active.len > 0 && active.len + total > self.config.segment_bytes;
+        let last = headers.last().map_or(active.end, BatchHeader::last_offset);
         // An index entry has 32 bits for an offset, relative to the segment's base, and 32 bits for a position.
-        let too_wide = last.distance_from(self.active.base()) > u64::from(u32::MAX)
-            || self.active.len + total > u64::from(u32::MAX) - HEADER_LEN as u64;
-        if too_large || too_wide || (is_too_old && self.active.len > 0) {
+        let too_wide = last.distance_from(active.base()) > u64::from(u32::MAX)
+            || active.len + total > u64::from(u32::MAX) - HEADER_LEN as u64;
+        if too_large || too_wide || (is_too_old && active.len > 0) {
             match self.roll() {
                 Err(error) if disk::is_disk_full(&error) => return Err(AppendError::DiskFull),
                 // No file descriptor is free for a new segment. Append to the active one, if its indexes can still
@@ -308,7 +310,8 @@ impl Log {
         {
             return self.fail_append(error);
         }
-        match self.active.truncate_file(self.active.len) {
+        let active = self.segments.active_mut();
+        match active.truncate_file(active.len) {
             Ok(()) => self.reject_append(error),
             Err(error) => self.fail_append(error),
         }

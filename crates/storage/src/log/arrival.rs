@@ -34,7 +34,7 @@ impl Log {
     /// clock. Without `arrived_at`, they count as arriving at the next [review](Self::review_arrivals).
     pub fn note_arrival(&mut self, from: Offset, arrived_at: Option<TimestampMs>, file_time: TimestampMs) {
         self.checked(|log| {
-            if from >= log.active.end {
+            if from >= log.end_offset() {
                 return;
             }
             let Some(arrived_at) = arrived_at else {
@@ -42,7 +42,7 @@ impl Log {
                 return;
             };
             let is_file_time_wrong = arrived_at.get().abs_diff(file_time.get()) > FILE_TIME_ERROR_MS.unsigned_abs();
-            for segment in log.segments_with_records_from(from) {
+            for segment in log.segments.with_records_from(from) {
                 segment.set_arrival(arrived_at);
                 if is_file_time_wrong {
                     log.store_arrival(segment);
@@ -57,11 +57,12 @@ impl Log {
         self.checked(|log| {
             let unknown_from = std::mem::replace(&mut log.unknown_arrival_from, Offset::MAX);
             let limit = TimestampMs::new(now.get().saturating_add(ARRIVAL_TOLERANCE_MS));
-            if log.active.first_append_at > Some(limit) {
-                log.active.first_append_at = Some(now);
+            let active = log.segments.active_mut();
+            if active.first_append_at > Some(limit) {
+                active.first_append_at = Some(now);
             }
-            let future = log.segments_with_records_from(Offset::ZERO).filter(|it| it.loaded_arrival() > Some(limit));
-            for segment in log.segments_with_records_from(unknown_from).chain(future) {
+            let future = log.segments.with_records_from(Offset::ZERO).filter(|it| it.loaded_arrival() > Some(limit));
+            for segment in log.segments.with_records_from(unknown_from).chain(future) {
                 segment.set_arrival(now);
                 log.store_arrival(segment);
             }
@@ -70,7 +71,7 @@ impl Log {
 
     /// Returns the arrival of the records from `offset` to the end of their segment.
     pub fn arrival_at(&self, offset: Offset) -> SegmentArrival {
-        let (segment, segment_end) = self.segment_and_end(offset);
+        let (segment, segment_end) = self.segments.segment_and_end(offset);
         let is_known = segment_end <= self.unknown_arrival_from;
         let arrived_at = if is_known { segment.arrival(&*self.disk).ok().flatten() } else { None };
         SegmentArrival { arrived_at, begins_segment: segment.base == offset }
@@ -78,14 +79,7 @@ impl Log {
 
     /// Returns the end of the segment that has `offset`.
     pub fn segment_end(&self, offset: Offset) -> Offset {
-        self.segment_and_end(offset).1
-    }
-
-    fn segment_and_end(&self, offset: Offset) -> (&Segment, Offset) {
-        match self.sealed.get(self.sealed.partition_point(|sealed| sealed.end <= offset)) {
-            Some(sealed) => (&sealed.segment, sealed.end),
-            None => (&self.active.segment, self.active.end),
-        }
+        self.segments.segment_and_end(offset).1
     }
 
     /// Starts a new segment if the `next` records of the leader begin one, and have arrived later than those before.
@@ -95,7 +89,7 @@ impl Log {
             let Some(arrived_at) = next.arrived_at.filter(|_| next.begins_segment) else { return Ok(()) };
             log.check_open()?;
             let is_earlier = |own: TimestampMs| own.get().saturating_add(ARRIVAL_TOLERANCE_MS) < arrived_at.get();
-            if !log.arrival_at(log.active.end).arrived_at.is_some_and(is_earlier) {
+            if !log.arrival_at(log.end_offset()).arrived_at.is_some_and(is_earlier) {
                 return Ok(());
             }
             match log.roll() {
@@ -104,13 +98,6 @@ impl Log {
                 rolled => log.check_io(rolled),
             }
         })
-    }
-
-    /// Returns the segments that have records at or after `from`, the newest one first.
-    fn segments_with_records_from(&self, from: Offset) -> impl Iterator<Item = &Segment> {
-        let active = (self.active.len > 0 && self.active.end > from).then_some(&*self.active.segment);
-        let sealed = self.sealed.iter().rev().take_while(move |sealed| sealed.end > from);
-        active.into_iter().chain(sealed.map(|sealed| &*sealed.segment))
     }
 
     fn store_arrival(&self, segment: &Segment) {

@@ -24,7 +24,7 @@ impl Log {
     pub fn needs_checkpoint(&self) -> bool {
         let committed = self.high_watermark.min(self.sync.flushed());
         let recovered = self.checkpoint.recovery_point_after_crash();
-        let awaited = || self.sealed.iter().rev().find(|sealed| sealed.end <= committed);
+        let awaited = || self.segments.sealed().iter().rev().find(|sealed| sealed.end <= committed);
         self.bytes_since_checkpoint >= CHECKPOINT_BYTES
             || self.sync.holds_open_files()
             || (self.config.compaction.is_some() && awaited().is_some_and(|sealed| sealed.end > recovered))
@@ -71,8 +71,8 @@ impl Log {
         let snapshot_bytes = Snapshots::size_of(&self.producers.states) as u64;
         let is_due = self.producers.bytes_since_snapshot >= interval.max(SNAPSHOT_SAVING_MIN * snapshot_bytes);
         // Without disk space or a file descriptor, the next checkpoint tries again.
-        if is_due && !self.active.is_small() && self.write_producer_snapshot().is_ok() {
-            let [_, offsets, times] = self.active.segment.paths();
+        if is_due && !self.segments.active().is_small() && self.write_producer_snapshot().is_ok() {
+            let [_, offsets, times] = self.segments.active().segment.paths();
             self.sync.add_closed_files([offsets, times]);
         }
     }
@@ -80,10 +80,10 @@ impl Log {
     /// Writes the indexes of the active segment, unless it is small. Without disk space or a free file descriptor they
     /// are left out too, and the next start rebuilds them (T46).
     pub(super) fn save_indexes(&mut self) -> Result<(), LogError> {
-        if self.active.is_small() {
+        if self.segments.active().is_small() {
             return Ok(());
         }
-        match self.active.save_indexes(&*self.disk) {
+        match self.segments.active_mut().save_indexes(&*self.disk) {
             Err(error) if disk::is_shortage(&error) => Ok(()),
             saved => self.check_io(saved),
         }
@@ -98,7 +98,7 @@ impl Log {
             start_offset: start,
             recovery_point: self.sync.flushed().min(committed).max(start),
             high_watermark: self.high_watermark,
-            closed_at: needs_no_scan.then_some(self.active.end),
+            closed_at: needs_no_scan.then_some(self.end_offset()),
             possibly_truncated_at: self.possibly_truncated_at,
             journal: self.sync.journal(),
             entry_origin: self.sync.journal().and(self.origin),

@@ -41,19 +41,19 @@ impl Log {
             self.fail("a sync was still running when the log was closed");
             return Err(LogError::Closed);
         }
-        if !self.active.is_small() {
-            let trimmed = disk::trim(&*self.active.file, self.active.len);
+        if !self.segments.active().is_small() {
+            let trimmed = disk::trim(&*self.segments.active().file, self.segments.active().len);
             self.check_io(trimmed)?;
             self.sync.add_active_segment();
         }
         // A small log is read quickly, but only a snapshot keeps the outcome of a marker that becomes corrupt.
-        let is_small = self.active.is_small() && self.sealed.is_empty();
+        let is_small = self.segments.active().is_small() && self.segments.sealed().is_empty();
         if !is_small || self.producers.states.has_transactions() {
             let _ = self.write_producer_snapshot();
         }
         self.state = LogState::Closed;
         self.sync.leave_journal();
-        let [_, offsets, times] = self.active.segment.paths();
+        let [_, offsets, times] = self.segments.active().segment.paths();
         self.sync.add_closed_files([offsets, times]);
         self.write_checkpoint_to_sync()
     }

@@ -134,7 +134,7 @@ impl Log {
             lag == 0 || self.sealed_record_time(sealed, limits.now).unwrap_or(sealed.max_timestamp).get() <= newest
         };
         let may_be_cleaned = |sealed: &&SealedSegment| sealed.end <= bound && is_old(sealed);
-        let segments: Vec<SealedSegment> = self.sealed.iter().take_while(may_be_cleaned).cloned().collect();
+        let segments: Vec<SealedSegment> = self.segments.sealed().iter().take_while(may_be_cleaned).cloned().collect();
         (!segments.is_empty()).then_some(segments)
     }
 
@@ -198,9 +198,8 @@ impl Log {
             log.on_markers_removed(&rewritten.removed_markers);
             // The cache still has the removed records, also aborted ones that readers are no longer told to skip.
             log.cache.forget_before(end);
-            drop(log.sealed.drain(place..place + rewritten.old.len()));
-            log.sealed.insert(place, rewritten.new);
-            log.check_segments(place.saturating_sub(1)..place + 1);
+            log.segments.replace_sealed(place..place + rewritten.old.len(), rewritten.new);
+            log.segments.check_contiguous(log.partition, place.saturating_sub(1)..place + 1);
             log.compaction.rewritten_to = log.compaction.rewritten_to.max(end);
             log.compaction.unsettled.retain(|settlement| !settlement.is_done());
             log.compaction.unsettled.push(settlement.clone());
@@ -216,8 +215,8 @@ impl Log {
         if is_corrupt || self.running_repair.is_some() {
             return None;
         }
-        let place = self.sealed.iter().position(|sealed| Arc::ptr_eq(&sealed.segment, &first.segment))?;
-        let mut now = self.sealed.iter().skip(place);
+        let place = self.segments.sealed().iter().position(|sealed| Arc::ptr_eq(&sealed.segment, &first.segment))?;
+        let mut now = self.segments.sealed().iter().skip(place);
         let same = rewritten
             .old
             .iter()

@@ -46,13 +46,10 @@ pub struct CopySource {
 impl Log {
     /// Returns the current segments, for the only copy of this log that is being made.
     pub fn copy_source(&mut self) -> CopySource {
-        self.checked(|log| {
-            let active = log.segment_at(Offset::MAX);
-            CopySource {
-                disk: log.disk.clone(),
-                segments: log.sealed.iter().cloned().chain([active]).collect(),
-                replaced_from: log.replaced_from.take().unwrap_or(Offset::MAX),
-            }
+        self.checked(|log| CopySource {
+            disk: log.disk.clone(),
+            segments: log.segments.to_vec(),
+            replaced_from: log.replaced_from.take().unwrap_or(Offset::MAX),
         })
     }
 

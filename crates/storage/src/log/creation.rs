@@ -104,7 +104,7 @@ impl Log {
 
     /// Records that are acknowledged without an fsync must be in the page cache, so that they outlive the process.
     fn may_keep_in_memory(&self, more_bytes: u64) -> bool {
-        self.config.fsyncs_appends && self.active.len + more_bytes <= IN_MEMORY_BYTES_MAX
+        self.config.fsyncs_appends && self.segments.active().len + more_bytes <= IN_MEMORY_BYTES_MAX
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
@@ -175,11 +175,11 @@ impl Log {
         disk.create_dir_all(dir)?;
         log_directory::write_owner(disk, dir, DirectoryOwner { partition: self.partition, origin: self.origin })?;
         let epoch_file = EpochFile::create(disk, dir, &self.epochs)?;
-        let batches = self.active.file.read_at(0, self.active.len as usize)?;
-        let segment = disk::write_file(disk, &self.active.segment.log_path(), &batches)?;
+        let batches = self.segments.active().file.read_at(0, self.segments.active().len as usize)?;
+        let segment = disk::write_file(disk, &self.segments.active().segment.log_path(), &batches)?;
         self.checkpoint = CheckpointFile::create(disk, dir, self.state_to_checkpoint())?;
         self.epoch_file = epoch_file;
-        self.active.switch_file(segment);
+        self.segments.active_mut().switch_file(segment);
         self.producers.on_directory_created();
         Ok(())
     }

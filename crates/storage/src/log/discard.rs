@@ -57,7 +57,7 @@ impl Log {
         self.epochs.epoch_at(range.start).ok_or(DiscardError::UnknownEpoch(range.start))?;
         Ok(DiscardJob {
             disk: self.disk.clone(),
-            segments: self.sealed.iter().cloned().chain([self.segment_at(self.end_offset())]).collect(),
+            segments: self.segments.to_vec(),
             range,
             noted: self.corruption.ranges().to_vec(),
             log_start: self.start.offset(),

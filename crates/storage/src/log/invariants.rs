@@ -1,11 +1,8 @@
 //! Asserts the invariants of a [`Log`] in debug builds.
 
-use std::ops::Range;
-
 use highwater_types::invariant;
 
 use super::Log;
-use crate::segment::SealedSegment;
 
 impl Log {
     /// Runs a change, and checks the invariants afterwards, also if it has failed. Every public method that changes the
@@ -23,8 +20,6 @@ impl Log {
             return;
         }
         self.check_positions();
-        self.check_segments(0..1);
-        self.check_segments(self.sealed.len().saturating_sub(2)..self.sealed.len());
 
         let tp = self.partition;
         let start = self.start.offset();
@@ -61,33 +56,6 @@ impl Log {
             checkpoint.start_offset <= start && checkpoint.recovery_point <= flushed.max(start),
             "{tp} starts at {start}, is flushed to {flushed}, and has {checkpoint:?}"
         );
-        let base = self.active.base();
-        let bytes = self.active.len;
-        invariant!(
-            base <= end && (base == end) == (bytes == 0),
-            "the active segment of {tp} has the offsets {base}..{end} in {bytes} bytes"
-        );
-        let first = self.sealed.front().map_or(base..end, |sealed| sealed.base()..sealed.end);
-        invariant!(
-            first.start <= start && start <= first.end,
-            "{tp} starts at {start}, and its first segment has {first:?}"
-        );
-    }
-
-    /// Checks that each of the sealed segments with these indexes ends where the next segment begins.
-    pub(super) fn check_segments(&self, indexes: Range<usize>) {
-        if !invariant::are_checked() {
-            return;
-        }
-        for index in indexes.start..indexes.end.min(self.sealed.len()) {
-            let base = self.sealed[index].base();
-            let end = self.sealed[index].end;
-            let next = self.sealed.get(index + 1).map_or(self.active.base(), SealedSegment::base);
-            invariant!(
-                base < end && end == next,
-                "{} has the segment {base}..{end} before one from {next}",
-                self.partition
-            );
-        }
+        self.segments.check_ends(tp, start);
     }
 }

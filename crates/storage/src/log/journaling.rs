@@ -76,7 +76,7 @@ impl Log {
         EntryHeader {
             partition: self.partition,
             origin: self.origin.unwrap_or(LogOrigin::OLDEST),
-            segment: self.active.base(),
+            segment: self.segments.active().base(),
             previous_epoch: self.epochs.epoch_at(self.sync.durable().plus(-1)).unwrap_or(LeaderEpoch::NONE),
         }
     }

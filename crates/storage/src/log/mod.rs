@@ -32,6 +32,7 @@ mod repair;
 mod restore;
 mod retention;
 mod salvage;
+mod segments;
 mod start;
 mod sync;
 mod sync_job;
@@ -74,6 +75,7 @@ use compact::CompactionState;
 use corruption::Corruption;
 use creation::DirectoryState;
 use producers::LogProducers;
+use segments::Segments;
 use start::LogStart;
 use sync_state::SyncState;
 
@@ -108,8 +110,7 @@ pub struct Log {
     /// When the log was created: see [`RecoveryReport::origin`].
     origin: Option<LogOrigin>,
     config: LogConfig,
-    sealed: VecDeque<SealedSegment>,
-    active: ActiveSegment,
+    segments: Segments,
     start: LogStart,
     sync: SyncState,
     high_watermark: Offset,
@@ -172,9 +173,10 @@ impl Log {
         if has_unsynced_epochs {
             log.sync.add_epochs();
         }
-        if log.active.len > 0 {
+        let active = log.segments.active_mut();
+        if active.len > 0 {
             // With `now`, a log that is opened more often than `segment.ms` would never roll, and so never expire.
-            log.active.first_append_at = Some(log.active.read_first_timestamp().map_or(now, |first| first.min(now)));
+            active.first_append_at = Some(active.read_first_timestamp().map_or(now, |first| first.min(now)));
         }
         if !report.clean {
             log.mark_unsynced_after_recovery(unsynced_indexes, report.created);
@@ -190,7 +192,7 @@ impl Log {
         if !report.clean {
             log.mark_snapshots_unsynced();
         }
-        log.check_segments(0..log.sealed.len());
+        log.segments.check_contiguous(partition, 0..log.segments.sealed().len());
         log.check_invariants();
         // A log that could not be closed in this run still names the running journal, and keeps its pin.
         if log.checkpoint.names_no_journal() {
@@ -215,8 +217,7 @@ impl Log {
             partition: owner.partition,
             origin: owner.origin,
             config,
-            sealed: recovered.sealed,
-            active: recovered.active,
+            segments: Segments::new(recovered.sealed, recovered.active),
             // After an unclean stop the checkpoint that was read may exist in the page cache only, so the next crash
             // can undo it.
             start: LogStart::new(recovered.start, matches!(directory, DirectoryState::Durable)),
@@ -261,7 +262,7 @@ impl Log {
     }
     /// The log end offset: the offset that the next record gets.
     pub fn end_offset(&self) -> Offset {
-        self.active.end
+        self.segments.active().end
     }
     /// All records below this offset are on the disk, in their segments or in the journal, and so are the names of
     /// their files.
@@ -278,10 +279,10 @@ impl Log {
     }
     /// The size of all batches in bytes, without the indexes.
     pub fn size_bytes(&self) -> u64 {
-        self.sealed.iter().map(|sealed| sealed.len).sum::<u64>() + self.active.len
+        self.segments.size_bytes()
     }
     pub fn segment_count(&self) -> usize {
-        self.sealed.len() + 1
+        self.segments.sealed().len() + 1
     }
     /// The first corrupt range, if there is any. Repairing, truncation and retention remove ranges from the list.
     pub fn corruption(&self) -> Option<CorruptRange> {
@@ -330,7 +331,7 @@ impl Log {
                     "found corruption in a segment; it will be repaired from another replica if there is one"
                 );
             }
-            log.corruption.add(range, |offset| log.sealed.partition_point(|sealed| sealed.end <= offset));
+            log.corruption.add(range, |offset| log.segments.index_at(offset));
         });
     }
 
@@ -416,32 +417,18 @@ impl Log {
     /// Seals the active segment and starts a new one, unless the active one is empty. If disk space or file descriptors
     /// run out, this fails and leaves the log unchanged.
     pub(crate) fn roll(&mut self) -> io::Result<()> {
-        if self.active.len == 0 {
+        if self.segments.active().len == 0 {
             return Ok(());
         }
         self.write_first_files()?;
-        let sealed = self.active.seal(&*self.disk)?;
+        let sealed = self.segments.active_mut().seal(&*self.disk)?;
         // With this snapshot, the segment can be deleted on a full disk (T30).
         self.write_producer_snapshot()?;
-        let next = ActiveSegment::create(&*self.disk, &self.dir, self.active.end)?;
+        let next = ActiveSegment::create(&*self.disk, &self.dir, self.segments.active().end)?;
         self.sync.add_file_names();
-        self.sync.add_sealed(&sealed, Some(self.active.file.clone()));
-        self.sealed.push_back(sealed);
-        self.active = next;
+        self.sync.add_sealed(&sealed, Some(self.segments.active().file.clone()));
+        self.segments.roll(sealed, next);
         Ok(())
-    }
-
-    /// Returns the segment that holds `offset`: the last one whose base offset is not greater. The active segment is
-    /// returned as if it were sealed now.
-    fn segment_at(&self, offset: Offset) -> SealedSegment {
-        let index = self.sealed.partition_point(|sealed| sealed.end <= offset);
-        self.sealed.get(index).cloned().unwrap_or_else(|| SealedSegment {
-            segment: self.active.segment.clone(),
-            end: self.active.end,
-            len: self.active.len,
-            max_timestamp: self.active.index.max_timestamp.unwrap_or(TimestampMs::NONE),
-            first_append_at: self.active.first_append_at,
-        })
     }
 
     /// Removes the files of a segment immediately, without waiting for a sync.

@@ -161,14 +161,14 @@ fn newest_in_batch(bytes: Bytes, first: Offset, below: Offset) -> Option<Timesta
 impl Log {
     /// Plans a search for the newest record below offset `below`.
     pub fn newest_record(&self, below: Offset) -> NewestSearch {
-        let active = self.segment_at(self.end_offset());
+        let active = self.segments.active_as_sealed();
         let start = self.start.offset();
-        let all = self.sealed.iter().chain(std::iter::once(&active));
+        let all = self.segments.sealed().iter().chain(std::iter::once(&active));
         let visible = all.filter(|sealed| sealed.end > start && sealed.base() < below && sealed.len > 0);
         let mut segments: Vec<_> = visible
             .map(|sealed| {
-                let known = &self.active.index;
-                let is_active = sealed.base() == self.active.base();
+                let known = &self.segments.active().index;
+                let is_active = self.segments.is_active(sealed);
                 let indexed =
                     is_active.then(|| NewestByIndex::look_up(sealed, &known.times, &known.offsets, start, below));
                 (sealed.clone(), indexed)

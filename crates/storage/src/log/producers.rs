@@ -243,7 +243,7 @@ impl Log {
         if !gaps.is_empty() {
             return Ok(());
         }
-        match snapshots.write(&*self.disk, &self.dir, (end, epoch), states, settled, self.active.base()) {
+        match snapshots.write(&*self.disk, &self.dir, (end, epoch), states, settled, self.segments.active().base()) {
             Ok(path) => {
                 self.producers.bytes_since_snapshot = 0;
                 self.sync.add_closed_files([path]);
@@ -265,7 +265,7 @@ impl Log {
 
     /// Returns whether the log has deleted segments that no snapshot covers.
     pub(super) fn lacks_snapshot_of_deleted(&self) -> bool {
-        let first = self.sealed.front().map_or(self.active.base(), SealedSegment::base);
+        let first = self.segments.first_offsets().start;
         self.producers.snapshot_offsets().max().unwrap_or(Offset::ZERO) < first
     }
 
@@ -321,12 +321,12 @@ impl Log {
         let mut rebuilt =
             LogProducers { states, snapshots: Some(snapshots), undo, last_removed_marker, ..LogProducers::default() };
         let mut corrupt = Vec::new();
-        let active = self.segment_at(end);
-        for sealed in self.sealed.iter().chain(std::iter::once(&active)).filter(|sealed| sealed.end > from) {
+        let active = self.segments.at(end);
+        for sealed in self.segments.sealed().iter().chain(std::iter::once(&active)).filter(|sealed| sealed.end > from) {
             let first = if from <= sealed.base() {
                 (sealed.base(), 0)
             } else if sealed.base() == active.base() {
-                self.active.index.offsets.floor(sealed.base(), from)
+                self.segments.active().index.offsets.floor(sealed.base(), from)
             } else {
                 OffsetIndex::load(&*self.disk, &sealed.segment.path(index::EXTENSION), sealed.len)?
                     .floor(sealed.base(), from)
@@ -371,8 +371,8 @@ impl Log {
             return Ok(());
         }
         let mut removed = Vec::new();
-        let active = self.segment_at(self.end_offset());
-        for sealed in self.sealed.iter().chain(std::iter::once(&active)) {
+        let active = self.segments.active_as_sealed();
+        for sealed in self.segments.sealed().iter().chain(std::iter::once(&active)) {
             let markers: Vec<_> = states.abort_markers(from.max(sealed.base()), to.min(sealed.end)).collect();
             if !markers.is_empty() {
                 removed.extend(missing_markers(&*self.disk, sealed, &markers)?);

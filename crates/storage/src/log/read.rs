@@ -439,11 +439,11 @@ impl Log {
         if let Some(range) = self.corruption.range_at(from) {
             return Err(range);
         }
-        let sealed = self.segment_at(from);
+        let sealed = self.segments.at(from);
         Ok(FileRead {
             disk: self.disk.clone(),
-            start: self.active_index_floor(&sealed, from),
-            is_sealed: sealed.base() != self.active.base(),
+            start: self.segments.active_index_floor(&sealed, from),
+            is_sealed: !self.segments.is_active(&sealed),
             is_old: !self.cache.is_recent(from),
             len: sealed.len,
             end: sealed.end,
@@ -456,19 +456,12 @@ impl Log {
         })
     }
 
-    /// Returns the index entry from which to look for `offset`, if `sealed` is the active segment, whose index is in
-    /// memory.
-    fn active_index_floor(&self, sealed: &SealedSegment, offset: Offset) -> Option<(Offset, u64)> {
-        let base = self.active.base();
-        (sealed.base() == base).then(|| self.active.index.offsets.floor(base, offset))
-    }
-
     /// Plans a search for the first record below offset `below` whose timestamp is `timestamp` or later.
     pub fn offset_for_timestamp(&self, timestamp: TimestampMs, below: Offset) -> TimestampSearch {
         let corruption = self.corruption().filter(|range| range.start < below);
         let below = corruption.map_or(below, |range| range.start);
-        let active = self.segment_at(self.end_offset());
-        let all = self.sealed.iter().chain(std::iter::once(&active));
+        let active = self.segments.active_as_sealed();
+        let all = self.segments.sealed().iter().chain(std::iter::once(&active));
         let may_hold = all.filter(|sealed| {
             sealed.max_timestamp >= timestamp
                 && sealed.end > self.start.offset()
@@ -477,9 +470,10 @@ impl Log {
         });
         let segments = may_hold.map(|sealed| {
             let base = sealed.base();
-            let is_active = base == self.active.base();
-            let from = || self.active.index.times.search_start(base, timestamp).max(self.start.offset());
-            (sealed.clone(), is_active.then(|| self.active.index.offsets.floor(base, from())))
+            let is_active = self.segments.is_active(sealed);
+            let index = &self.segments.active().index;
+            let from = || index.times.search_start(base, timestamp).max(self.start.offset());
+            (sealed.clone(), is_active.then(|| index.offsets.floor(base, from())))
         });
         TimestampSearch {
             disk: self.disk.clone(),

@@ -365,14 +365,14 @@ impl Log {
 
     /// Seals the segment that has `range`, and returns the only job that may write to it.
     pub(super) fn begin_segment_job(&mut self, range: CorruptRange) -> Result<RepairJob, LogError> {
-        if self.segment_at(range.start).base() == self.active.base() {
+        if self.segments.is_active(&self.segments.at(range.start)) {
             let rolled = self.roll();
             self.check_retriable_io(rolled)?;
         }
         // The job may write files with the names that tell how far a swap has got.
         let settled = self.settle_compaction();
         self.check_retriable_io(settled)?;
-        let sealed = self.segment_at(range.start);
+        let sealed = self.segments.at(range.start);
         let may_write = Arc::new(Mutex::new(true));
         self.abandon_repair();
         self.running_repair = Some(RunningRepair { base: sealed.base(), may_write: may_write.clone() });
@@ -400,7 +400,7 @@ impl Log {
             if !*running_repair.may_write.lock() {
                 return false;
             }
-            let Some(sealed) = log.sealed.iter_mut().find(|sealed| sealed.base() == base) else { return false };
+            let Some(sealed) = log.segments.sealed_mut(base) else { return false };
             *sealed = repaired.sealed;
             let start = repaired.range.start;
             let end = repaired.range.end;

@@ -73,7 +73,7 @@ impl Log {
         let (main, others) = match self.directory.placeholder().filter(|_| self.is_in_memory()) {
             Some(placeholder) => ((placeholder.clone(), None), BTreeSet::new()),
             None => (
-                (self.active.segment.log_path(), Some(self.active.file.clone())),
+                (self.segments.active().segment.log_path(), Some(self.segments.active().file.clone())),
                 if all { self.files_besides_active() } else { BTreeSet::new() },
             ),
         };
@@ -83,7 +83,7 @@ impl Log {
     /// Returns the files that must exist besides the active segment. Indexes are not among them, because they can be
     /// rebuilt.
     fn files_besides_active(&self) -> BTreeSet<PathBuf> {
-        let sealed = self.sealed.iter().map(|sealed| sealed.segment.log_path());
+        let sealed = self.segments.sealed().iter().map(|sealed| sealed.segment.log_path());
         sealed
             .chain([checkpoint::FILE_NAME, epoch_file::FILE_NAME, TOPIC_ID_FILE].map(|name| self.dir.join(name)))
             .collect()
@@ -163,14 +163,14 @@ impl Log {
         self.epoch_file = EpochFile::open(&*disk, &dir)?.0.rewrite(&*disk, &self.epochs)?;
         sync_directory_and_parent(&*disk, &dir)?;
         let mut restored = RestoredFiles::default();
-        for index in 0..self.sealed.len() {
+        for index in 0..self.segments.sealed().len() {
             self.restore_sealed(index, &mut restored)?;
         }
-        let active = &self.active;
+        let active = self.segments.active();
         if disk.file_id(&active.segment.log_path())? != Some(active.file.file_id()?) {
             let file = copy_to_segment_file(&*disk, &self.config.status, &active.segment, &*active.file, active.len)?;
             reach::mark(Mark::ActiveSegmentRestored);
-            self.active.switch_file(file);
+            self.segments.active_mut().switch_file(file);
             restored.copied += 1;
         }
         sync_directory_and_parent(&*disk, &dir)?;
@@ -180,7 +180,7 @@ impl Log {
 
     fn restore_sealed(&mut self, index: usize, restored: &mut RestoredFiles) -> io::Result<()> {
         let disk = self.disk.clone();
-        let Some(sealed) = self.sealed.get(index).cloned() else { return Ok(()) };
+        let Some(sealed) = self.segments.sealed().get(index).cloned() else { return Ok(()) };
         if disk.exists(&sealed.segment.log_path()) {
             // A sync may have failed because other files were missing. Then this segment is perhaps not synced.
             return if sealed.end > self.sync.flushed() {
@@ -201,7 +201,7 @@ impl Log {
         let segment = Segment::new(self.dir.clone(), sealed.base());
         disk.open(&segment.log_path(), OpenMode::Create)?.sync_blocking()?;
         let lost = CorruptRange { start: sealed.base().max(self.start.offset()), end: sealed.end };
-        if let Some(sealed) = self.sealed.get_mut(index) {
+        if let Some(sealed) = self.segments.sealed_mut(sealed.base()) {
             sealed.segment = segment;
             sealed.len = 0;
         }

@@ -73,9 +73,9 @@ impl Log {
     }
 
     fn has_active_segment_age(&self, age_ms: u64, now: TimestampMs) -> bool {
-        let age =
-            self.active.first_append_at.map_or(0, |first_append_at| now.get().saturating_sub(first_append_at.get()));
-        self.active.len > 0 && u64::try_from(age).is_ok_and(|age| age >= age_ms)
+        let active = self.segments.active();
+        let age = active.first_append_at.map_or(0, |first_append_at| now.get().saturating_sub(first_append_at.get()));
+        active.len > 0 && u64::try_from(age).is_ok_and(|age| age >= age_ms)
     }
 
     /// Starts a new segment if the active one is older than `segment.ms`, or has waited long enough for compaction.
@@ -84,12 +84,13 @@ impl Log {
     pub fn roll_if_due(&mut self, now: TimestampMs) -> Result<bool, LogError> {
         self.checked(|log| {
             log.check_open()?;
-            if log.active.len > 0 && log.active.first_append_at.is_none() {
+            let active = log.segments.active_mut();
+            if active.len > 0 && active.first_append_at.is_none() {
                 // The records were copied from a leader. Their `max.compaction.lag.ms` began when they were written
                 // there.
                 let has_lag_limit = log.config.compaction.is_some_and(|compaction| compaction.lag_max_ms.is_some());
-                let written = log.active.first_timestamp.filter(|_| has_lag_limit);
-                log.active.first_append_at = Some(written.map_or(now, |written| written.min(now)));
+                let written = active.first_timestamp.filter(|_| has_lag_limit);
+                active.first_append_at = Some(written.map_or(now, |written| written.min(now)));
             }
             let awaits_compaction = log.dirty_wait_ms().is_some_and(|wait| log.has_active_segment_age(wait, now));
             if !log.is_roll_due(now) && !awaits_compaction {
@@ -129,9 +130,8 @@ impl Log {
     ) -> Result<Vec<DeletedSegment>, LogError> {
         self.checked(|log| {
             log.check_open()?;
-            if log.active.len > 0
-                && log.active.end <= high_watermark
-                && log.has_expired(&log.segment_at(log.active.end), now)
+            let active = log.segments.active();
+            if active.len > 0 && active.end <= high_watermark && log.has_expired(&log.segments.active_as_sealed(), now)
             {
                 match log.roll() {
                     // Disk space or file descriptors ran out: keep the segment, and seal it once that has passed.
@@ -141,7 +141,7 @@ impl Log {
             }
             let mut size = log.size_bytes();
             let mut deleted = Vec::new();
-            for sealed in log.sealed.iter().take_while(|sealed| sealed.end <= high_watermark) {
+            for sealed in log.segments.sealed().iter().take_while(|sealed| sealed.end <= high_watermark) {
                 let too_large = log.config.retention_bytes.is_some_and(|limit| size - sealed.len >= limit);
                 let reason = if log.has_expired(sealed, now) {
                     DeletionReason::Age
@@ -204,12 +204,11 @@ impl Log {
         self.start.advance_to(start);
         self.high_watermark = self.high_watermark.max(start);
         self.producers.on_start_moved(start);
-        let segments = self.sealed.len();
-        while let Some(first) = self.sealed.front().filter(|sealed| sealed.end <= start) {
-            self.start.add_removal(first);
-            self.sealed.pop_front();
+        let segments = self.segments.sealed().len();
+        while let Some(first) = self.segments.pop_oldest_below(start) {
+            self.start.add_removal(&first);
         }
-        if self.sealed.len() < segments {
+        if self.segments.sealed().len() < segments {
             // The removed records can't be read again, and the last snapshot may have become corrupt since (T30).
             let _ = self.write_producer_snapshot();
         }

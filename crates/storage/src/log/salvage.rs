@@ -93,10 +93,7 @@ impl SalvageJob {
 impl Log {
     /// Returns the offsets of the first segment of which a read has failed, until that segment is salvaged or deleted.
     pub fn unreadable(&self) -> Option<CorruptRange> {
-        let sealed = self.sealed.iter().map(|sealed| (&sealed.segment, sealed.end));
-        let mut segments = sealed.chain([(&self.active.segment, self.active.end)]);
-        let (segment, end) = segments.find(|(segment, end)| segment.is_unreadable() && segment.base < *end)?;
-        Some(CorruptRange { start: segment.base, end })
+        self.segments.first_unreadable()
     }
 
     /// Begins to salvage the first [unreadable](Self::unreadable) segment, if there is one. The job takes the place of
@@ -114,7 +111,7 @@ impl Log {
         self.checked(|log| {
             let is_current = log.may_repair_job_write();
             log.abandon_repair();
-            if is_current && let Some(old) = log.sealed.iter_mut().find(|old| old.base() == sealed.base()) {
+            if is_current && let Some(old) = log.segments.sealed_mut(sealed.base()) {
                 old.segment.mark_replaced();
                 *old = sealed;
                 corruption.into_iter().for_each(|range| log.note_corruption(range));

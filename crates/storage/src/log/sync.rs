@@ -120,8 +120,8 @@ impl Log {
         }
         let covers_checkpoint = unsynced.checkpoint;
         let mut files = unsynced.files;
-        if unsynced.active || self.sync.flushed().max(self.active.base()) < self.end_offset() {
-            files.push(self.active.file.clone());
+        if unsynced.active || self.sync.flushed().max(self.segments.active().base()) < self.end_offset() {
+            files.push(self.segments.active().file.clone());
         }
         let flagged = [(unsynced.epochs, self.epoch_file.path()), (covers_checkpoint, self.checkpoint.path())];
         let mut paths: Vec<(PathBuf, bool)> =
@@ -218,7 +218,7 @@ impl Log {
         self.sync.add_closed_files([self.dir.join(TOPIC_ID_FILE)]);
         // A segment that ends exactly at the durable offset may have been sealed after the last sync.
         let unsynced: Vec<SealedSegment> =
-            self.sealed.iter().filter(|sealed| sealed.end >= self.sync.durable()).cloned().collect();
+            self.segments.sealed().iter().filter(|sealed| sealed.end >= self.sync.durable()).cloned().collect();
         unsynced.iter().for_each(|sealed| self.sync.add_sealed(sealed, None));
     }
 

@@ -57,22 +57,22 @@ impl Log {
             log.create_files()?;
             let settled = log.settle_compaction();
             log.check_retriable_io(settled)?;
-            let target = log.segment_at(offset);
+            let target = log.segments.at(offset);
             log.cancel_repair_from(target.base());
-            let file = if target.base() == log.active.base() {
-                Ok(log.active.file.clone())
+            let file = if log.segments.is_active(&target) {
+                Ok(log.segments.active().file.clone())
             } else {
                 log.disk.open(&target.segment.log_path(), OpenMode::ReadWrite)
             };
             let file = log.check_retriable_io(file)?;
             log.require_free_descriptor()?;
-            let loaded = if target.base() == log.active.base() {
+            let loaded = if log.segments.is_active(&target) {
                 Ok(None)
             } else {
                 Indexer::load_sealed(&*log.disk, &target).map(Some)
             };
             let mut loaded = log.check_io(loaded)?;
-            let offsets = loaded.as_ref().map_or(&log.active.index.offsets, |index| &index.offsets);
+            let offsets = loaded.as_ref().map_or(&log.segments.active().index.offsets, |index| &index.offsets);
             let candidate = offsets.floor(target.base(), offset);
             let found = locate_batch(&*file, (target.base(), target.end), target.len, &[candidate], offset);
             let found = found.inspect_err(|error| target.segment.note_read_error(error));
@@ -108,22 +108,22 @@ impl Log {
                 let written = log.checkpoint.write_durably(&*log.disk, lowered);
                 log.check_io(written)?;
             }
-            while let Some(last) = log.sealed.back().filter(|last| last.base() > target.base()).cloned() {
+            while let Some(last) = log.segments.sealed().back().filter(|last| last.base() > target.base()).cloned() {
                 let removed = log.remove_segment(&last);
                 log.check_io(removed)?;
-                log.sealed.pop_back();
+                log.segments.drop_newest_sealed();
             }
-            if target.base() != log.active.base() {
+            if !log.segments.is_active(&target) {
                 reach::mark(Mark::TruncatedIntoSealedSegment);
-                let active = log.segment_at(log.end_offset());
+                let active = log.segments.active_as_sealed();
                 let removed = log.remove_segment(&active);
                 log.check_io(removed)?;
-                log.sealed.pop_back();
                 let index = loaded.take().unwrap_or_default();
-                log.active = ActiveSegment::resume(target.segment.clone(), file, target.end, target.len, index);
+                let resumed = ActiveSegment::resume(target.segment.clone(), file, target.end, target.len, index);
+                log.segments.resume_newest(resumed);
                 log.sync.add_file_names();
             }
-            let cut = log.active.truncate(&*log.disk, end, position);
+            let cut = log.segments.active_mut().truncate(&*log.disk, end, position);
             log.check_io(cut)?;
             log.forget_from(end)
         })
@@ -211,8 +211,8 @@ impl Log {
         };
         self.checkpoint.write_durably(&*self.disk, state)?;
         self.sync_names_if_needed()?;
-        let active = self.segment_at(self.end_offset());
-        let old: Vec<_> = self.sealed.iter().chain([&active]).collect();
+        let active = self.segments.active_as_sealed();
+        let old: Vec<_> = self.segments.sealed().iter().chain([&active]).collect();
         // Later segments are removed first, newest first, so that a crash leaves no gap before intact batches.
         let (earlier, later) = old.split_at(old.partition_point(|sealed| sealed.base() <= offset).max(1));
         later.iter().rev().try_for_each(|sealed| self.remove_segment(sealed))?;
@@ -222,10 +222,9 @@ impl Log {
         self.disk.rename(&empty.segment.path(EMPTY_SEGMENT), &path)?;
         self.disk.sync_dir_blocking(&self.dir)?;
         earlier.iter().filter(|sealed| sealed.base() != offset).try_for_each(|sealed| self.remove_segment(sealed))?;
-        self.sealed.clear();
         self.cache.clear();
         self.corruption.clear();
-        self.active = empty;
+        self.segments.replace_all(empty);
         self.start.on_emptied(offset);
         self.sync.on_emptied(offset);
         self.high_watermark = offset;

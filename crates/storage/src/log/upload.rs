@@ -11,29 +11,21 @@ impl Log {
             let offsets = end.min(to).distance_from(base.max(from));
             (u128::from(bytes) * u128::from(offsets) / u128::from(end.distance_from(base))) as u64
         };
-        self.segments_from(from).take_while(|(base, ..)| from.max(*base) < to).map(share).sum()
+        self.segments.sizes_from(from).take_while(|(base, ..)| from.max(*base) < to).map(share).sum()
     }
 
     /// Returns the bytes of the segments that begin at or after `from`.
     pub fn segment_bytes_from(&self, from: Offset) -> u64 {
-        self.segments_from(from).filter(|(base, ..)| *base >= from).map(|(.., bytes)| bytes).sum()
+        self.segments.sizes_from(from).filter(|(base, ..)| *base >= from).map(|(.., bytes)| bytes).sum()
     }
 
     /// Returns the first end of a segment that lies about `bytes` or more after `from`; at most the log's end.
     pub fn segment_end_after(&self, from: Offset, bytes: u64) -> Offset {
         let mut sum = 0;
-        let found = self.segments_from(from).find(|(base, end, _)| {
+        let found = self.segments.sizes_from(from).find(|(base, end, _)| {
             sum += self.estimate_bytes(from.max(*base), *end);
             sum >= bytes
         });
         found.map_or(self.end_offset(), |(_, end, _)| end)
-    }
-
-    /// Returns base offset, end offset and size of each segment with records at or after `from`.
-    fn segments_from(&self, from: Offset) -> impl Iterator<Item = (Offset, Offset, u64)> {
-        let sealed = self.sealed.range(self.sealed.partition_point(|sealed| sealed.end <= from)..);
-        let active = (self.active.base(), self.active.end, self.active.len);
-        let all = sealed.map(|sealed| (sealed.base(), sealed.end, sealed.len)).chain([active]);
-        all.filter(move |(base, end, _)| *end > from.max(*base))
     }
 }

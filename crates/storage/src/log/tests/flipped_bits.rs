@@ -98,7 +98,7 @@ fn check_flips(when: When) {
         f.append_at(batch(1, 10, timestamp(minute)), LeaderEpoch::new(1 + index as i32 / 10)).unwrap();
     }
     assert_eq!(f.segments(), [0, 6, 12, 18]);
-    f.log.active.save_indexes(&*f.log.disk).unwrap();
+    f.log.segments.active_mut().save_indexes(&*f.log.disk).unwrap();
     f.stop(when);
     let mut limits = vec![Offset::MAX];
     limits.extend([3, 9, 11, 15, 17, 21].map(offset));

@@ -141,7 +141,7 @@ fn the_indexes_of_a_long_segment_stay_small_and_find_every_record() {
         f.hardware.take_bytes_read();
         start(&mut f);
         assert!(f.hardware.take_bytes_read() < 64 * KIB);
-        let index = &f.log.active.index;
+        let index = &f.log.segments.active().index;
         assert!((512..=1024).contains(&index.offsets.len()) && index.times.len() == index.offsets.len());
         let gaps: Vec<u64> =
             index.offsets.entries().windows(2).map(|it| (it[1].position - it[0].position).into()).collect();
