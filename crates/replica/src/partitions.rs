@@ -46,8 +46,8 @@ use highwater_metrics::Histogram;
 use highwater_replication_core::AliveBrokers;
 use highwater_settings::BrokerSettings;
 use highwater_storage::{
-    CacheBudget, DataDir, DataDirError, Disk, Flusher, LockedDataDir, LogConfig, OpenedDataDir,
-    finish_interrupted_copies, give_clones_new_ids, run_on,
+    DataDir, DataDirError, Disk, Flusher, LockedDataDir, OpenedDataDir, finish_interrupted_copies, give_clones_new_ids,
+    run_on,
 };
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, DataDirId, MetadataVersion, PartitionId, TopicId, TopicPartition};
@@ -72,6 +72,7 @@ use last_run::{open_error, reject_mixed_clusters, reject_unclean_clones};
 use local_replica::{LocalReplica, LocalReplicas, Work};
 use log_moves::LogMoves;
 use moved::Disposal;
+use open::LogOpener;
 use queue_holds::QueueHolds;
 use read_backs::ReadBacks;
 
@@ -90,10 +91,7 @@ type PartitionMap = BTreeMap<TopicPartition, Arc<Partition>>;
 pub struct Partitions {
     context: Arc<PartitionContext>,
     dirs: Vec<DirWithFlusher>,
-    log_config: LogConfig,
-    open_parallel_max: usize,
-    /// Fewer logs are not created in bulk.
-    bulk_logs_min: usize,
+    opener: LogOpener,
     /// Every produce request reads this. With a sharded lock, the threads that do so write to different cache lines.
     map: ShardedLock<Arc<PartitionMap>>,
     /// The newest metadata image that all open partitions have applied.
@@ -153,11 +151,6 @@ impl Partitions {
         let (known_metadata, known) = MetadataMemory::open(data_dirs).await;
         last_run.known_metadata = known;
 
-        let log_config = LogConfig {
-            cache_bytes: settings.cache_bytes,
-            cache_budget: Arc::new(CacheBudget::new(settings.cache_bytes)),
-            ..LogConfig::default()
-        };
         let mut found: BTreeMap<TopicPartition, usize> = BTreeMap::new();
         let mut second_directories = Vec::new();
         let mut dirs: Vec<DirWithFlusher> = Vec::new();
@@ -173,15 +166,14 @@ impl Partitions {
                 flusher: Mutex::new(Some(Flusher::spawn(settings.sync_parallel_max))),
             });
         }
+        let local: Arc<Mutex<LocalReplicas>> = Arc::default();
         let this = Self {
+            opener: LogOpener::new(settings, Arc::clone(&context), Arc::clone(&local)),
             context,
             dirs,
-            log_config,
-            open_parallel_max: settings.recovery_parallel_max.max(1),
-            bulk_logs_min: settings.bulk_creation_logs_min,
             map: ShardedLock::default(),
             image: watch::Sender::default(),
-            local: Arc::default(),
+            local,
             directory_work: TaskTracker::new(),
             known_metadata,
             newest_version: OnceLock::new(),

@@ -14,20 +14,17 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use highwater_metadata::ClusterImage;
-use highwater_storage::NewLog;
 use highwater_types::TopicPartition;
 
 use super::dir_choice::dir_for_new_log;
 use super::local_replica::{LocalReplica, Work};
-use super::{DirWithFlusher, Partitions, Turn};
-use crate::partition::{Assignment, Partition};
+use super::open::Assigned;
+use super::{Partitions, Turn};
+use crate::partition::Partition;
 
 /// The number of logs that are opened before a newer image gets its turn. So a stream of images can't stop the
 /// creation.
 const LOGS_PER_TURN: usize = 128;
-
-/// A partition whose log is to be opened or created.
-type Assigned = (TopicPartition, Assignment);
 
 impl Partitions {
     /// Opens or creates the logs, and gives them their roles. Postpones new ones once `must_hurry` returns true.
@@ -45,7 +42,7 @@ impl Partitions {
         if to_open.is_empty() {
             return;
         }
-        let is_bulk = to_open.len() >= self.bulk_logs_min;
+        let is_bulk = self.opener.is_bulk(to_open.len());
         let mut dirs = self.dir_states(image);
         let mut opened = Vec::new();
         for (turn, logs) in to_open.chunks(LOGS_PER_TURN).enumerate() {
@@ -68,7 +65,7 @@ impl Partitions {
                 }
             }
             for (index, logs) in in_bulk {
-                match self.create_in_bulk(&self.dirs[index], &logs).await {
+                match self.opener.create_in_bulk(&self.dirs[index], &logs).await {
                     Some(created) => opened.extend(created.into_iter().zip(logs.iter().map(|(_, role)| role))),
                     None => one_by_one.extend(logs.into_iter().map(|assigned| (index, assigned))),
                 }
@@ -77,7 +74,7 @@ impl Partitions {
             for (index, (tp, role)) in one_by_one {
                 opens.push(async move { (self.open_replica(*tp, &self.dirs[index], role, image).await, role) });
             }
-            opened.extend(stream::iter(opens).buffer_unordered(self.open_parallel_max).collect::<Vec<_>>().await);
+            opened.extend(stream::iter(opens).buffer_unordered(self.opener.parallel_max()).collect::<Vec<_>>().await);
         }
         let mut turn = Turn::default();
         for (partition, assignment) in &opened {
@@ -97,18 +94,6 @@ impl Partitions {
         for tp in with_placeholder {
             self.update_local(tp, |replica| replica.set_placeholder_since(Some(now)));
         }
-    }
-
-    /// Returns `None` if the data directory can't create logs in bulk now.
-    async fn create_in_bulk(&self, dir: &DirWithFlusher, logs: &[&Assigned]) -> Option<Vec<Arc<Partition>>> {
-        let new_log = |(partition, assignment): &&Assigned| NewLog {
-            partition: *partition,
-            leader_epoch: assignment.view.leader_epoch,
-            config: self.log_config.clone().with_topic(&assignment.config),
-        };
-        let new_logs = logs.iter().map(new_log).collect();
-        let created = dir.data_dir.create_logs(new_logs).await?;
-        Some(created.into_iter().map(|log| self.partition_for(log, dir)).collect())
     }
 
     /// Returns the logs that were created in bulk at least `age` ago, and whose files are not durable yet.

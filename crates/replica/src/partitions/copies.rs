@@ -160,7 +160,7 @@ impl Partitions {
             close_in_order(&open).await;
             quarantine(&open.dir(), tp).await;
             found.logs.remove(&tp);
-            let chosen = self.open_log(tp, dir, &TopicConfig::default(), LeaderEpoch::NONE).await;
+            let chosen = self.opener.open_log(tp, dir, &TopicConfig::default(), LeaderEpoch::NONE).await;
             found.logs.extend(chosen.found.map(|log| (tp, log)));
             self.add_partitions(vec![chosen.partition]);
         }

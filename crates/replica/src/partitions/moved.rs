@@ -119,7 +119,7 @@ impl Partitions {
         assignment: &Assignment,
         image: &ClusterImage,
     ) -> Arc<Partition> {
-        let open = || self.open_log(tp, dir, &assignment.config, assignment.view.leader_epoch);
+        let open = || self.opener.open_log(tp, dir, &assignment.config, assignment.view.leader_epoch);
         let is_left_over = dir.data_dir.has_partition(tp);
         let partition = open().await.partition;
         if !is_left_over || !self.must_begin_empty(&partition, image) {
