@@ -6,7 +6,7 @@
 //! - Metadata images are applied one after the other. Roles change before new logs are opened, so that a failover does
 //!   not wait for a disk. For the same reason, a newer image interrupts the creation of many logs (`assigned.rs`).
 //! - A directory is deleted only if the metadata names its topic as deleted, or another broker leads the partition and
-//!   has its records (`moved.rs`). All other directories stay (`stray.rs`; T43, T52).
+//!   has its records (`moved.rs`). All other directories stay (`retired.rs`; T43, T52).
 //! - A partition that has failed a safety check stays, with its directory, until the broker restarts.
 
 mod assigned;
@@ -27,8 +27,8 @@ mod queue_holds;
 mod read_backs;
 mod recovery_report;
 mod reopen;
+mod retired;
 mod space;
-mod stray;
 
 use parking_lot::Mutex;
 use std::collections::btree_map::Entry;
@@ -75,6 +75,7 @@ use moved::Disposal;
 use open::LogOpener;
 use queue_holds::QueueHolds;
 use read_backs::ReadBacks;
+use retired::RetiredLogs;
 
 /// Interval at which a stopping broker checks if producers still wait for a response.
 const OUTCOMES_PERIOD: Duration = Duration::from_millis(5);
@@ -92,6 +93,7 @@ pub struct Partitions {
     context: Arc<PartitionContext>,
     dirs: Vec<DirWithFlusher>,
     opener: LogOpener,
+    retired: RetiredLogs,
     /// Every produce request reads this. With a sharded lock, the threads that do so write to different cache lines.
     map: ShardedLock<Arc<PartitionMap>>,
     /// The newest metadata image that all open partitions have applied.
@@ -167,14 +169,16 @@ impl Partitions {
             });
         }
         let local: Arc<Mutex<LocalReplicas>> = Arc::default();
+        let directory_work = TaskTracker::new();
         let this = Self {
             opener: LogOpener::new(settings, Arc::clone(&context), Arc::clone(&local)),
+            retired: RetiredLogs::new(Arc::clone(&context), Arc::clone(&local), directory_work.clone()),
             context,
             dirs,
             map: ShardedLock::default(),
             image: watch::Sender::default(),
             local,
-            directory_work: TaskTracker::new(),
+            directory_work,
             known_metadata,
             newest_version: OnceLock::new(),
             queue_holds: QueueHolds::default(),
@@ -372,7 +376,7 @@ impl Partitions {
         }
         drop(map);
         self.remove_logs(outdated);
-        self.review_kept_logs(image).await;
+        self.retired.review_kept_logs(image).await;
         self.open_assigned(image, to_open, || !is_first && has_newer()).await;
         self.drop_partitions(&to_drop, &before, image);
         self.image.send_replace(Arc::clone(image));
@@ -402,28 +406,7 @@ impl Partitions {
         let (deleted, others): (Vec<_>, Vec<_>) =
             removed.into_iter().partition(|partition| deleted.contains(&partition.tp().topic));
         self.release_logs(others, before, image);
-        self.delete_logs_of_deleted_topics(deleted);
-    }
-
-    fn delete_logs_of_deleted_topics(&self, deleted: Vec<Arc<Partition>>) {
-        for partition in deleted {
-            let tp = partition.tp();
-            partition.retire(true);
-            self.directory_work.spawn(async move {
-                // The log may be moving to another data directory, and then its directory is there.
-                let _files = partition.lock_files().await;
-                match partition.dir().delete_partition(tp).await {
-                    Ok(()) => tracing::info!(
-                        partition = %tp,
-                        "deleted the directory of a partition whose topic was deleted"
-                    ),
-                    Err(error) => tracing::error!(
-                        partition = %tp, %error,
-                        "the directory of a partition whose topic was deleted could not be removed"
-                    ),
-                }
-            });
-        }
+        self.retired.delete_logs_of_deleted_topics(deleted);
     }
 
     /// Returns the first log ends that elections wait for, as far as they can't move any more. Call it again with the
@@ -433,7 +416,8 @@ impl Partitions {
         let map = self.all();
         let offline = image.partitions().filter(|(_, state)| state.is_offline());
         let awaited = offline.filter(|(tp, _)| image.awaits_log_end(*tp, self.context.me));
-        let end_of = |tp| map.get(&tp).map_or_else(|| self.kept_log_end(tp), |partition| partition.log_end_to_report());
+        let end_of =
+            |tp| map.get(&tp).map_or_else(|| self.retired.kept_log_end(tp), |partition| partition.log_end_to_report());
         let ends = awaited.filter_map(|(tp, state)| Some(end_of(tp)?.read_in(state.leader_epoch)));
         ends.take(REPORTED_LOG_ENDS_MAX).collect()
     }

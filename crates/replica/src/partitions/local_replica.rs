@@ -27,7 +27,7 @@ use highwater_types::{LeaderEpoch, TopicPartition, invariant};
 
 use super::copies::FoundAtStart;
 use super::moved::ReplacedLog;
-use super::stray::KeptLog;
+use super::retired::KeptLog;
 
 /// The state of the directory that has a partition's name; see the [module](self).
 #[derive(Default)]

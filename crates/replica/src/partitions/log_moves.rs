@@ -182,7 +182,9 @@ impl Partitions {
         let arriving = moves.iter().filter(|(_, log_move)| Arc::ptr_eq(&log_move.to, dir)).map(|(tp, _)| tp);
         let all = self.all();
         let current = all.iter().filter(|(_, partition)| Arc::ptr_eq(&partition.dir(), dir)).map(|(tp, _)| tp);
-        arriving.chain(current).collect::<BTreeSet<_>>().len() + self.count_kept_logs(dir) + dir.count_quarantined()
+        arriving.chain(current).collect::<BTreeSet<_>>().len()
+            + self.retired.count_kept_logs(dir)
+            + dir.count_quarantined()
     }
 
     /// Runs work that must end before the logs are closed.

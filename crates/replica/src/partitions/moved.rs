@@ -13,22 +13,15 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use highwater_metadata::{ClusterImage, Fate, LeaderCopy, PartitionState, RetiredLog, Retirement};
-use highwater_storage::{DataDir, DataDirError};
+use highwater_storage::DataDir;
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, Offset, TopicPartition};
 
-use super::closing::close_in_order;
-use super::local_replica::{LocalReplica, Work};
+use super::local_replica::LocalReplica;
 use super::{DirWithFlusher, Partitions};
 use crate::partition::{Assignment, Partition};
-
-/// A directory that can't be deleted is tried again, because the process may only lack file descriptors. The broker's
-/// end waits for the last attempt.
-const DELETIONS_MAX: usize = 10;
-const DELETION_PAUSE: Duration = Duration::from_secs(1);
 
 /// The action to take on the directory of a removed log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,31 +142,12 @@ impl Partitions {
     /// Deletes the renamed logs of deleted topics, also those that were quarantined permanently. Call it regularly.
     pub(crate) fn delete_replaced_logs(&self) {
         let image = self.image();
-        let mut unneeded = Vec::new();
-        self.local.lock().update_needing(Work::ReviewReplaced, |_, replica| {
-            unneeded.extend(replica.replaced.extract_if(.., |old| old.log.fate(&image, None) == Fate::Delete));
-        });
-        self.delete_renamed_directories(unneeded);
+        self.retired.delete_unneeded_replaced(&image);
         for dir in self.data_dirs().filter(|dir| dir.status().offline_reason().is_none()) {
             for (tp, path) in dir.quarantined_logs().into_iter().filter(|(tp, _)| image.was_deleted(tp.topic)) {
-                self.delete_renamed_directory(tp, Arc::clone(dir), path);
+                self.retired.delete_renamed_directory(tp, Arc::clone(dir), path);
             }
         }
-    }
-
-    pub(super) fn delete_renamed_directories(&self, logs: Vec<ReplacedLog>) {
-        for ReplacedLog { log, dir, path } in logs {
-            self.delete_renamed_directory(log.partition, dir, path);
-        }
-    }
-
-    fn delete_renamed_directory(&self, partition: TopicPartition, dir: Arc<DataDir>, path: PathBuf) {
-        self.directory_work.spawn(async move {
-            if let Err(error) = dir.delete_quarantined(path.clone()).await {
-                let path = path.display();
-                tracing::warn!(%partition, %path, %error, "can't delete an outdated log; remove it manually");
-            }
-        });
     }
 
     /// Ends these partitions, and removes their directories in the background.
@@ -185,79 +159,9 @@ impl Partitions {
         for (partition, disposal) in logs {
             partition.retire(false);
             self.update_local(partition.tp(), LocalReplica::begin_removal);
-            self.spawn_removal(partition, disposal);
+            self.retired.spawn_removal(partition, disposal);
         }
     }
-
-    /// Removes the directory of a retired partition in the background, after [`LocalReplica::begin_removal`].
-    pub(super) fn spawn_removal(&self, partition: Arc<Partition>, disposal: Disposal) {
-        let tp = partition.tp();
-        let local = Arc::clone(&self.local);
-        let context = Arc::clone(&self.context);
-        self.directory_work.spawn(async move {
-            // Work that still writes to the old directory must not go on in a new one of the same name.
-            let _files = partition.lock_files().await;
-            if !partition.is_unopened() {
-                close_in_order(&partition).await;
-            }
-            let Some(renamed) = remove_directory(&partition, disposal).await else { return };
-            local.lock().update(tp, |replica| {
-                replica.replaced.extend(renamed);
-                replica.end_removal();
-            });
-            // If this broker is a replica, its new log can be opened now.
-            context.unusable.notify_one();
-        });
-    }
-}
-
-/// Removes the directory of a partition whose log is closed. Returns `None` if it is still there, and otherwise what is
-/// left to delete later.
-async fn remove_directory(partition: &Partition, disposal: Disposal) -> Option<Option<ReplacedLog>> {
-    for attempt in 1..=DELETIONS_MAX {
-        match try_remove_directory(partition, disposal).await {
-            Ok(renamed) => return Some(renamed),
-            Err(error) if attempt == DELETIONS_MAX => tracing::error!(
-                partition = %partition.tp(), %error,
-                "the directory of a log that is outdated or was moved to other brokers could not be removed; the next \
-                 start of the broker tries again"
-            ),
-            Err(_) => tokio::time::sleep(DELETION_PAUSE).await,
-        }
-    }
-    None
-}
-
-async fn try_remove_directory(partition: &Partition, disposal: Disposal) -> Result<Option<ReplacedLog>, DataDirError> {
-    let tp = partition.tp();
-    let dir = partition.dir();
-    if let Disposal::Replace(log) = disposal
-        && dir.has_partition(tp)
-    {
-        let path = dir.quarantine(tp).await?;
-        tracing::info!(
-            partition = %tp, path = %path.display(),
-            "an outdated log was quarantined until the leader responds; this replica begins with an empty log"
-        );
-        reach::mark(Mark::OutdatedLogReplaced);
-        return Ok(Some(ReplacedLog { log, dir, path }));
-    }
-    if disposal == Disposal::Quarantine && dir.has_partition(tp) {
-        reach::mark(Mark::LogQuarantined);
-        let path = dir.quarantine(tp).await?;
-        tracing::warn!(
-            partition = %tp, path = %path.display(),
-            "a log was quarantined, because it may have records that the leader does not have; remove it if nobody \
-             needs them"
-        );
-    } else {
-        dir.delete_partition(tp).await?;
-        tracing::info!(
-            partition = %tp,
-            "deleted this broker's replica of a partition that was moved to other brokers, or whose log was outdated"
-        );
-    }
-    Ok(None)
 }
 
 #[cfg(test)]

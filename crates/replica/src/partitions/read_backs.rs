@@ -124,7 +124,7 @@ impl Partitions {
             Some(partition)
         });
         if let Some(partition) = kept {
-            self.spawn_removal(partition, Disposal::Quarantine);
+            self.retired.spawn_removal(partition, Disposal::Quarantine);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Creates, replaces and deletes a broker's log as the metadata says. The real [`RetiredLog::fate`] decides.
 //!
-//! This file stands for `Partitions::apply`, and for `moved.rs` and `stray.rs` in `crates/replica/src/partitions/`.
+//! This file stands for `Partitions::apply`, and for `moved.rs` and `retired.rs` in `crates/replica/src/partitions/`.
 
 use std::rc::Rc;
 use std::time::Duration;

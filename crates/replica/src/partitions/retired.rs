@@ -1,6 +1,7 @@
-//! Logs of partitions that the metadata does not assign to this broker, and that may still be needed.
+//! Keeps retired logs while they may still be needed, and then removes their directories. They are outdated logs
+//! (`moved.rs`), and those of partitions that the metadata does not assign to this broker.
 //!
-//! Examples:
+//! Examples of logs that are kept:
 //! - The controllers were restored from a copy that is older than a topic. Nobody deleted that topic, and a newer copy
 //!   of the metadata brings it back. So its records stay on the disk (T43, T52).
 //! - A partition was moved away, and the log here may be its last one. The metadata can't prove otherwise, because the
@@ -11,19 +12,27 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use highwater_metadata::{
     ClusterImage, Fate, LeaderConfirmation, PartitionLogEnd, PartitionState, RetiredLog, Retirement,
 };
-use highwater_storage::DataDir;
+use highwater_storage::{DataDir, DataDirError};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{LeaderEpoch, TopicPartition};
+use parking_lot::Mutex;
+use tokio_util::task::TaskTracker;
 
 use super::Partitions;
 use super::closing::close_in_order;
-use super::local_replica::Work;
-use super::moved::{Disposal, retired_log};
-use crate::partition::Partition;
+use super::local_replica::{LocalReplicas, Work};
+use super::moved::{Disposal, ReplacedLog, retired_log};
+use crate::partition::{Partition, PartitionContext};
+
+/// A directory that can't be deleted is tried again, because the process may only lack file descriptors. The broker's
+/// end waits for the last attempt.
+const DELETIONS_MAX: usize = 10;
+const DELETION_PAUSE: Duration = Duration::from_secs(1);
 
 /// A log of a partition of which this broker is not a replica.
 pub(super) struct KeptLog {
@@ -59,16 +68,58 @@ impl Partitions {
             }
         }
         self.remove_logs(removed);
-        warn_of_kept_logs(&kept.iter().filter(|kept| kept.log.fate(image, None) == Fate::Keep).collect::<Vec<_>>());
-        for log in kept {
-            let partition = Arc::clone(&log.partition);
-            self.update_local(partition.tp(), |replica| replica.keep(log));
-            self.directory_work.spawn(async move { close_kept_log(&partition).await });
-        }
+        self.retired.keep(kept, image);
     }
 
     /// Returns the partitions whose retired logs wait for [`confirm_copies`](Self::confirm_copies).
     pub fn awaited_confirmations(&self, image: &ClusterImage) -> BTreeSet<TopicPartition> {
+        self.retired.awaited_confirmations(image)
+    }
+
+    /// Deletes the retired logs of a partition, if the leader's response proves that other replicas have their records.
+    /// Begins a read-back if one is needed. The logs are then deleted by a call after its end.
+    pub fn confirm_copies(&self, tp: TopicPartition, leader: LeaderConfirmation) {
+        let image = self.image();
+        self.retired.delete_confirmed(tp, &image, leader);
+        self.begin_read_back(tp, &image, leader);
+    }
+
+    /// Returns the partitions whose last copy may be a retired log of this broker: a kept log if the partition has no
+    /// leader, and a kept or replaced one if its leader is unusable.
+    pub fn possible_last_copies(&self) -> Vec<TopicPartition> {
+        self.retired.possible_last_copies(&self.image())
+    }
+}
+
+/// The logs that serve no replica any more, until their directories are gone. A partition's own directory is removed
+/// only under the lock of its files.
+pub(super) struct RetiredLogs {
+    context: Arc<PartitionContext>,
+    local: Arc<Mutex<LocalReplicas>>,
+    /// The tracker that [`Partitions::close`] waits for.
+    directory_work: TaskTracker,
+}
+
+impl RetiredLogs {
+    pub(super) fn new(
+        context: Arc<PartitionContext>,
+        local: Arc<Mutex<LocalReplicas>>,
+        directory_work: TaskTracker,
+    ) -> Self {
+        Self { context, local, directory_work }
+    }
+
+    /// Keeps these logs, and closes them in the background.
+    fn keep(&self, kept: Vec<KeptLog>, image: &ClusterImage) {
+        warn_of_kept_logs(&kept.iter().filter(|kept| kept.log.fate(image, None) == Fate::Keep).collect::<Vec<_>>());
+        for log in kept {
+            let partition = Arc::clone(&log.partition);
+            self.local.lock().update(partition.tp(), |replica| replica.keep(log));
+            self.directory_work.spawn(async move { close_kept_log(&partition).await });
+        }
+    }
+
+    fn awaited_confirmations(&self, image: &ClusterImage) -> BTreeSet<TopicPartition> {
         let local = self.local.lock();
         let kept = local.needing(Work::ReviewKept).filter_map(|(_, replica)| replica.kept());
         let replaced = local.needing(Work::ReviewReplaced).flat_map(|(_, replica)| &replica.replaced);
@@ -76,18 +127,16 @@ impl Partitions {
         logs.filter(|log| log.fate(image, None) == Fate::AskLeader).map(|log| log.partition).collect()
     }
 
-    /// Deletes the retired logs of a partition, if the leader's response proves that other replicas have their records.
-    /// Begins a read-back if one is needed. The logs are then deleted by a call after its end.
-    pub fn confirm_copies(&self, tp: TopicPartition, leader: LeaderConfirmation) {
-        let image = self.image();
+    /// Deletes the logs of a partition whose records `leader` has confirmed.
+    fn delete_confirmed(&self, tp: TopicPartition, image: &ClusterImage, leader: LeaderConfirmation) {
         let is_confirmed = |log: &RetiredLog| {
-            let is_confirmed = log.fate(&image, Some(leader)) == Fate::Delete;
+            let is_confirmed = log.fate(image, Some(leader)) == Fate::Delete;
             reach::mark_if(!is_confirmed, Mark::MoveNotConfirmed);
             is_confirmed
         };
         let mut replaced = Vec::new();
         // The removal begins under the same lock, so that the partition can't return in between and open the log.
-        let kept = self.update_local(tp, |replica| {
+        let kept = self.local.lock().update(tp, |replica| {
             replaced.extend(replica.replaced.extract_if(.., |old| is_confirmed(&old.log)));
             let partition = Arc::clone(&replica.kept().filter(|kept| is_confirmed(&kept.log))?.partition);
             replica.begin_removal();
@@ -97,13 +146,9 @@ impl Partitions {
         if let Some(partition) = kept {
             self.spawn_removal(partition, Disposal::Delete);
         }
-        self.begin_read_back(tp, &image, leader);
     }
 
-    /// Returns the partitions whose last copy may be a retired log of this broker: a kept log if the partition has no
-    /// leader, and a kept or replaced one if its leader is unusable.
-    pub fn possible_last_copies(&self) -> Vec<TopicPartition> {
-        let image = self.image();
+    fn possible_last_copies(&self, image: &ClusterImage) -> Vec<TopicPartition> {
         let is_wanted = |log: &RetiredLog, is_kept: bool| {
             let lacks_copy = |state: &PartitionState| state.has_unusable_leader() || (is_kept && state.is_offline());
             log.extent.last_record_epoch != LeaderEpoch::NONE && image.partition(log.partition).is_some_and(lacks_copy)
@@ -164,7 +209,75 @@ impl Partitions {
     /// Returns what to report of a partition of which this broker is not a replica. `None` if it has a log that can't
     /// be opened: the election has to wait for that log, like for a broker that is down.
     pub(super) fn kept_log_end(&self, tp: TopicPartition) -> Option<PartitionLogEnd> {
-        self.read_local(tp, |replica| replica.kept().map_or(Some(PartitionLogEnd::without_log(tp)), |log| log.end))
+        self.local
+            .lock()
+            .read(tp, |replica| replica.kept().map_or(Some(PartitionLogEnd::without_log(tp)), |log| log.end))
+    }
+
+    /// Deletes the replaced logs that `image` alone proves to be unneeded.
+    pub(super) fn delete_unneeded_replaced(&self, image: &ClusterImage) {
+        let mut unneeded = Vec::new();
+        self.local.lock().update_needing(Work::ReviewReplaced, |_, replica| {
+            unneeded.extend(replica.replaced.extract_if(.., |old| old.log.fate(image, None) == Fate::Delete));
+        });
+        self.delete_renamed_directories(unneeded);
+    }
+
+    fn delete_renamed_directories(&self, logs: Vec<ReplacedLog>) {
+        for ReplacedLog { log, dir, path } in logs {
+            self.delete_renamed_directory(log.partition, dir, path);
+        }
+    }
+
+    pub(super) fn delete_renamed_directory(&self, partition: TopicPartition, dir: Arc<DataDir>, path: PathBuf) {
+        self.directory_work.spawn(async move {
+            if let Err(error) = dir.delete_quarantined(path.clone()).await {
+                let path = path.display();
+                tracing::warn!(%partition, %path, %error, "can't delete an outdated log; remove it manually");
+            }
+        });
+    }
+
+    /// Removes the directory of a retired partition in the background, after `LocalReplica::begin_removal`.
+    pub(super) fn spawn_removal(&self, partition: Arc<Partition>, disposal: Disposal) {
+        let tp = partition.tp();
+        let local = Arc::clone(&self.local);
+        let context = Arc::clone(&self.context);
+        self.directory_work.spawn(async move {
+            // Work that still writes to the old directory must not go on in a new one of the same name.
+            let _files = partition.lock_files().await;
+            if !partition.is_unopened() {
+                close_in_order(&partition).await;
+            }
+            let Some(renamed) = remove_directory(&partition, disposal).await else { return };
+            local.lock().update(tp, |replica| {
+                replica.replaced.extend(renamed);
+                replica.end_removal();
+            });
+            // If this broker is a replica, its new log can be opened now.
+            context.unusable.notify_one();
+        });
+    }
+
+    pub(super) fn delete_logs_of_deleted_topics(&self, deleted: Vec<Arc<Partition>>) {
+        for partition in deleted {
+            let tp = partition.tp();
+            partition.retire(true);
+            self.directory_work.spawn(async move {
+                // The log may be moving to another data directory, and then its directory is there.
+                let _files = partition.lock_files().await;
+                match partition.dir().delete_partition(tp).await {
+                    Ok(()) => tracing::info!(
+                        partition = %tp,
+                        "deleted the directory of a partition whose topic was deleted"
+                    ),
+                    Err(error) => tracing::error!(
+                        partition = %tp, %error,
+                        "the directory of a partition whose topic was deleted could not be removed"
+                    ),
+                }
+            });
+        }
     }
 }
 
@@ -187,4 +300,53 @@ async fn close_kept_log(partition: &Arc<Partition>) {
     // While the log moves to another data directory, there is nothing to close.
     let _files = partition.lock_files().await;
     close_in_order(partition).await;
+}
+
+/// Removes the directory of a partition whose log is closed. Returns `None` if it is still there, and otherwise what is
+/// left to delete later.
+async fn remove_directory(partition: &Partition, disposal: Disposal) -> Option<Option<ReplacedLog>> {
+    for attempt in 1..=DELETIONS_MAX {
+        match try_remove_directory(partition, disposal).await {
+            Ok(renamed) => return Some(renamed),
+            Err(error) if attempt == DELETIONS_MAX => tracing::error!(
+                partition = %partition.tp(), %error,
+                "the directory of a log that is outdated or was moved to other brokers could not be removed; the next \
+                 start of the broker tries again"
+            ),
+            Err(_) => tokio::time::sleep(DELETION_PAUSE).await,
+        }
+    }
+    None
+}
+
+async fn try_remove_directory(partition: &Partition, disposal: Disposal) -> Result<Option<ReplacedLog>, DataDirError> {
+    let tp = partition.tp();
+    let dir = partition.dir();
+    if let Disposal::Replace(log) = disposal
+        && dir.has_partition(tp)
+    {
+        let path = dir.quarantine(tp).await?;
+        tracing::info!(
+            partition = %tp, path = %path.display(),
+            "an outdated log was quarantined until the leader responds; this replica begins with an empty log"
+        );
+        reach::mark(Mark::OutdatedLogReplaced);
+        return Ok(Some(ReplacedLog { log, dir, path }));
+    }
+    if disposal == Disposal::Quarantine && dir.has_partition(tp) {
+        reach::mark(Mark::LogQuarantined);
+        let path = dir.quarantine(tp).await?;
+        tracing::warn!(
+            partition = %tp, path = %path.display(),
+            "a log was quarantined, because it may have records that the leader does not have; remove it if nobody \
+             needs them"
+        );
+    } else {
+        dir.delete_partition(tp).await?;
+        tracing::info!(
+            partition = %tp,
+            "deleted this broker's replica of a partition that was moved to other brokers, or whose log was outdated"
+        );
+    }
+    Ok(None)
 }
