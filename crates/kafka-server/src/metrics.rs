@@ -10,7 +10,7 @@ use highwater_metrics::{Counter, Page, families as f};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
 
-use crate::apis::{APIS, CommonFields};
+use crate::apis::APIS;
 use crate::error;
 
 /// Returns Kafka's name of an API that is served, as in `ListOffsets`.
@@ -83,8 +83,8 @@ impl KafkaMetrics {
     }
 
     /// Counts all errors in a response: one for each partition, group or other part that failed.
-    pub(crate) fn count_errors(&self, api: ApiKey, response: &mut impl CommonFields) {
-        response.error_codes().for_each(|code| self.count_error(api, *code));
+    pub(crate) fn count_errors<'a>(&self, api: ApiKey, codes: impl Iterator<Item = &'a mut i16>) {
+        codes.for_each(|code| self.count_error(api, *code));
     }
 
     /// Counts an error code of a response. Ignores the code of a success.

@@ -15,7 +15,7 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin_items::{ItemError, code_and_message};
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::error;
 use crate::layout::{Field, Layout, array, int8, text};
 
@@ -69,6 +69,8 @@ impl Handler for DescribeAcls {
     const KEY: ApiKey = ApiKey::DescribeAcls;
     const VERSIONS: (i16, i16) = VERSIONS;
     const LAYOUT: Layout = Layout { flexible: FLEXIBLE, fields: ACL };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: DescribeAclsRequest) -> Result<DescribeAclsResponse, CloseConnection> {
         let filter = FilterFields {
@@ -119,6 +121,8 @@ impl Handler for CreateAcls {
     const KEY: ApiKey = ApiKey::CreateAcls;
     const VERSIONS: (i16, i16) = VERSIONS;
     const LAYOUT: Layout = Layout { flexible: FLEXIBLE, fields: &[array(ACL)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(results[error_code]);
 
     async fn handle(call: &Call, request: CreateAclsRequest) -> Result<CreateAclsResponse, CloseConnection> {
         let decoded: Vec<Result<Acl, ItemError>> = request.creations.iter().map(decode_acl).collect();
@@ -155,6 +159,8 @@ impl Handler for DeleteAcls {
     const KEY: ApiKey = ApiKey::DeleteAcls;
     const VERSIONS: (i16, i16) = VERSIONS;
     const LAYOUT: Layout = Layout { flexible: FLEXIBLE, fields: &[array(ACL)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(filter_results[error_code]);
 
     async fn handle(call: &Call, request: DeleteAclsRequest) -> Result<DeleteAclsResponse, CloseConnection> {
         let decoded: Vec<Result<AclFilter, ItemError>> = request.filters.iter().map(decode_filter).collect();

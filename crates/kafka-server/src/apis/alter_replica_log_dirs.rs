@@ -9,7 +9,7 @@ use kafka_protocol::messages::alter_replica_log_dirs_response::{
 use kafka_protocol::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, ApiKey};
 
 use super::admin_items::{ItemError, code_and_message};
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int32s, text};
 
 pub(super) struct AlterReplicaLogDirs;
@@ -20,6 +20,8 @@ impl Handler for AlterReplicaLogDirs {
     const KEY: ApiKey = ApiKey::AlterReplicaLogDirs;
     const VERSIONS: (i16, i16) = (1, 2);
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[array(&[text(), array(&[text(), int32s()])])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(results[partitions[error_code]]);
 
     async fn handle(
         call: &Call,

@@ -6,7 +6,7 @@ use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatu
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{Call, CloseConnection, Handler, SUPPORTED};
+use super::{Call, CloseConnection, Handler, KnownErrors, SUPPORTED};
 use crate::error;
 use crate::layout::{Layout, text};
 use crate::reply::{self, EncodeError, ReplyHeader};
@@ -22,6 +22,8 @@ impl Handler for ApiVersions {
     /// A client that sends its first request does not know yet which versions the broker has. It has to understand the
     /// response in any case.
     const FLEXIBLE_REPLY_HEADER: bool = false;
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: ApiVersionsRequest) -> Result<ApiVersionsResponse, CloseConnection> {
         let name = request.client_software_name;

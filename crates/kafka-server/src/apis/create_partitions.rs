@@ -10,7 +10,7 @@ use kafka_protocol::messages::{ApiKey, CreatePartitionsRequest, CreatePartitions
 use super::admin_items::{Deadline, ItemError, code_and_message, deduplicate, run_concurrently};
 use super::create_topics::replicas;
 use super::mutations::{partition_quota, throttle_time_ms};
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int8, int32, int32s, text};
 
 pub(super) struct CreatePartitions;
@@ -22,6 +22,8 @@ impl Handler for CreatePartitions {
     const VERSIONS: (i16, i16) = (0, 3);
     const LAYOUT: Layout =
         Layout { flexible: 2, fields: &[array(&[text(), int32(), array(&[int32s()])]), int32(), int8()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(results[error_code]);
 
     async fn handle(
         call: &Call,

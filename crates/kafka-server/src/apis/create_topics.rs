@@ -18,7 +18,7 @@ use super::admin_items::{Deadline, ItemError, code_and_message, deduplicate, run
 use super::configs::config_source;
 use super::mutations::{partition_quota, throttle_time_ms};
 use super::topics::uuid_of;
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int8, int16, int32, int32s, text};
 
 /// In place of a number: the cluster's default (KIP-464). Also stated if the request has the replicas of each
@@ -40,6 +40,8 @@ impl Handler for CreateTopics {
             int8(),
         ],
     };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(topics[error_code]);
 
     async fn handle(call: &Call, request: CreateTopicsRequest) -> Result<CreateTopicsResponse, CloseConnection> {
         let deadline = Deadline::after_ms(request.timeout_ms);

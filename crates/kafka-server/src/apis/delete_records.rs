@@ -8,7 +8,7 @@ use kafka_protocol::messages::delete_records_response::{DeleteRecordsPartitionRe
 use kafka_protocol::messages::{ApiKey, DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
 
 use super::admin_items::{Deadline, ItemError, code_and_message, run_concurrently};
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int32, int64, text};
 
 /// In place of an offset: deletes all committed records.
@@ -22,6 +22,8 @@ impl Handler for DeleteRecords {
     const KEY: ApiKey = ApiKey::DeleteRecords;
     const VERSIONS: (i16, i16) = (0, 2);
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[array(&[text(), array(&[int32(), int64()])]), int32()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(topics[partitions[error_code]]);
 
     async fn handle(call: &Call, request: DeleteRecordsRequest) -> Result<DeleteRecordsResponse, CloseConnection> {
         let deadline = Deadline::after_ms(request.timeout_ms);

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::admin_items::{Deadline, ItemError, code_and_message, duplicates, run_concurrently};
 use super::mutations::{partition_quota, throttle_time_ms};
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::apis::topics::{topic_id, uuid_of};
 use crate::layout::{Layout, array, int32, text, texts, uuid};
 
@@ -23,6 +23,8 @@ impl Handler for DeleteTopics {
     const VERSIONS: (i16, i16) = (1, 6);
     const LAYOUT: Layout =
         Layout { flexible: 4, fields: &[array(&[text(), uuid()]).since(6), texts().until(5), int32()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(responses[error_code]);
 
     async fn handle(call: &Call, request: DeleteTopicsRequest) -> Result<DeleteTopicsResponse, CloseConnection> {
         let deadline = Deadline::after_ms(request.timeout_ms);

@@ -7,7 +7,7 @@ use kafka_protocol::messages::{ApiKey, DescribeClusterRequest, DescribeClusterRe
 use kafka_protocol::protocol::StrBytes;
 
 use super::metadata::{advertised_controller, node_id};
-use super::{Call, CloseConnection, Handler, operations};
+use super::{Call, CloseConnection, Handler, KnownErrors, operations};
 use crate::layout::{Layout, int8};
 
 /// The endpoint type of brokers. The protocol has another one for controllers, which Kafka clients can't reach here.
@@ -21,6 +21,8 @@ impl Handler for DescribeCluster {
     const KEY: ApiKey = ApiKey::DescribeCluster;
     const VERSIONS: (i16, i16) = (0, 2);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[int8(), int8().since(1), int8().since(2)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: DescribeClusterRequest) -> Result<DescribeClusterResponse, CloseConnection> {
         let response = DescribeClusterResponse::default();

@@ -11,7 +11,7 @@ use kafka_protocol::messages::{ApiKey, DescribeLogDirsRequest, DescribeLogDirsRe
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin_items::ItemError;
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int32s, text};
 
@@ -23,6 +23,8 @@ impl Handler for DescribeLogDirs {
     const KEY: ApiKey = ApiKey::DescribeLogDirs;
     const VERSIONS: (i16, i16) = (1, 4);
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[array(&[text(), int32s()])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code, results[error_code]);
 
     async fn handle(call: &Call, request: DescribeLogDirsRequest) -> Result<DescribeLogDirsResponse, CloseConnection> {
         let api = &call.listener.api;

@@ -7,7 +7,7 @@ use kafka_protocol::messages::{ApiKey, BrokerId as NodeId, DescribeQuorumRequest
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin_items::{ItemError, code_and_message};
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int32, text};
 
 /// In Kafka, the metadata is a topic of this name with one partition. Clients expect it in the response.
@@ -24,6 +24,8 @@ impl Handler for DescribeQuorum {
     const KEY: ApiKey = ApiKey::DescribeQuorum;
     const VERSIONS: (i16, i16) = (0, 2);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[array(&[text(), array(&[int32()])])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(without throttle_time_ms: error_code);
 
     async fn handle(call: &Call, _: DescribeQuorumRequest) -> Result<DescribeQuorumResponse, CloseConnection> {
         let quorum = call.listener.api.admin.describe_quorum(&call.caller()).await;

@@ -15,7 +15,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::metadata::{describe_partition, node_id};
 use super::topics::uuid_of;
-use super::{Call, CloseConnection, Handler, operations};
+use super::{Call, CloseConnection, Handler, KnownErrors, operations};
 use crate::layout::{Layout, array, int32, optional, text};
 use crate::listener::KafkaListener;
 
@@ -30,6 +30,8 @@ impl Handler for DescribeTopicPartitions {
     const KEY: ApiKey = ApiKey::DescribeTopicPartitions;
     const VERSIONS: (i16, i16) = (0, 0);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[array(&[text()]), int32(), optional(&[text(), int32()])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(topics[error_code, partitions[error_code]]);
 
     async fn handle(
         call: &Call,

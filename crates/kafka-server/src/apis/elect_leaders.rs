@@ -14,7 +14,7 @@ use kafka_protocol::messages::{ApiKey, ElectLeadersRequest, ElectLeadersResponse
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin_items::{Deadline, ItemError, code_and_message};
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int8, int32, int32s, text};
 
 const PREFERRED: i8 = 0;
@@ -30,6 +30,8 @@ impl Handler for ElectLeaders {
     const KEY: ApiKey = ApiKey::ElectLeaders;
     const VERSIONS: (i16, i16) = (0, 2);
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[int8().since(1), array(&[text(), int32s()]), int32()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code, replica_election_results[partition_result[error_code]]);
 
     async fn handle(call: &Call, request: ElectLeadersRequest) -> Result<ElectLeadersResponse, CloseConnection> {
         // The permission is checked first, so that the response does not show which topics exist.

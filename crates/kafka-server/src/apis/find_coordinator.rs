@@ -6,7 +6,7 @@ use kafka_protocol::messages::{ApiKey, FindCoordinatorRequest, FindCoordinatorRe
 use kafka_protocol::protocol::StrBytes;
 
 use super::metadata::node_id;
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::error;
 use crate::layout::{Layout, int8, text, texts};
 
@@ -21,6 +21,16 @@ impl Handler for FindCoordinator {
     const KEY: ApiKey = ApiKey::FindCoordinator;
     const VERSIONS: (i16, i16) = (0, 6);
     const LAYOUT: Layout = Layout { flexible: 3, fields: &[text().until(3), int8().since(1), texts().since(4)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::InvalidGroupId,
+            ResponseError::InvalidRequest,
+            ResponseError::TransactionAbortable,
+        ],
+    };
+    common_fields!(error_code, coordinators[error_code]);
 
     async fn handle(call: &Call, request: FindCoordinatorRequest) -> Result<FindCoordinatorResponse, CloseConnection> {
         let response = FindCoordinatorResponse::default();

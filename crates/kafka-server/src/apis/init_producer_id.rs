@@ -6,7 +6,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, InitProducerIdRequest, InitProducerIdResponse};
 
 use super::transactions::downgrade_producer_fenced;
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::error;
 use crate::layout::{Layout, int16, int32, int64, text};
 
@@ -18,6 +18,23 @@ impl Handler for InitProducerId {
     const KEY: ApiKey = ApiKey::InitProducerId;
     const VERSIONS: (i16, i16) = (0, 5);
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[text(), int32(), int64().since(3), int16().since(3)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::CoordinatorLoadInProgress,
+            ResponseError::ConcurrentTransactions,
+            ResponseError::InvalidProducerEpoch,
+            ResponseError::ProducerFenced,
+            ResponseError::InvalidProducerIdMapping,
+            ResponseError::InvalidTransactionTimeout,
+            ResponseError::PolicyViolation,
+            ResponseError::InvalidRequest,
+            ResponseError::TransactionAbortable,
+        ],
+    };
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: InitProducerIdRequest) -> Result<InitProducerIdResponse, CloseConnection> {
         let rejected = |error: ResponseError| {

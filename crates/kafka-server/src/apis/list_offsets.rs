@@ -10,7 +10,7 @@ use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use kafka_protocol::messages::{ApiKey, ListOffsetsRequest, ListOffsetsResponse, TopicName};
 
-use super::{Call, CloseConnection, Handler, topics};
+use super::{Call, CloseConnection, Handler, KnownErrors, topics};
 use crate::error;
 use crate::layout::{Layout, array, int8, int32, int64, text};
 
@@ -42,6 +42,23 @@ impl Handler for ListOffsets {
             int32().since(10),
         ],
     };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::NotLeaderOrFollower,
+        errors: &[
+            ResponseError::NotLeaderOrFollower,
+            ResponseError::LeaderNotAvailable,
+            ResponseError::ReplicaNotAvailable,
+            ResponseError::KafkaStorageError,
+            ResponseError::FencedLeaderEpoch,
+            ResponseError::UnknownLeaderEpoch,
+            ResponseError::OffsetNotAvailable,
+            ResponseError::UnknownTopicOrPartition,
+            ResponseError::UnsupportedForMessageFormat,
+            ResponseError::UnsupportedVersion,
+            ResponseError::InvalidRequest,
+        ],
+    };
+    common_fields!(topics[partitions[error_code]]);
 
     async fn handle(call: &Call, request: ListOffsetsRequest) -> Result<ListOffsetsResponse, CloseConnection> {
         let image = call.listener.api.image();

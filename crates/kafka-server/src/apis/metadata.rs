@@ -17,7 +17,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::admin_items::distinct;
 use super::topics::uuid_of;
-use super::{Call, CloseConnection, Handler, operations};
+use super::{Call, CloseConnection, Handler, KnownErrors, operations};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int8, text, uuid};
 use crate::listener::KafkaListener;
@@ -41,6 +41,20 @@ impl Handler for Metadata {
         flexible: 9,
         fields: &[array(&[uuid().since(10), text()]), int8().since(4), int8().since(8).until(10), int8().since(8)],
     };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::LeaderNotAvailable,
+        errors: &[
+            ResponseError::LeaderNotAvailable,
+            ResponseError::ListenerNotFound,
+            ResponseError::ReplicaNotAvailable,
+            ResponseError::UnknownTopicOrPartition,
+            ResponseError::UnknownTopicId,
+            ResponseError::InvalidTopicException,
+            ResponseError::InvalidReplicationFactor,
+            ResponseError::InvalidRequest,
+        ],
+    };
+    common_fields!(error_code, topics[error_code, partitions[error_code]]);
 
     async fn handle(call: &Call, request: MetadataRequest) -> Result<MetadataResponse, CloseConnection> {
         let link = &call.listener.api.link;

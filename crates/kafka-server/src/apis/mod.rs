@@ -3,11 +3,14 @@
 //! To add an API, write a type that implements [`Handler`], in a file of its own, and add a row to [`APIS`]. The
 //! response to ApiVersions comes from this table, so it lists exactly the APIs and versions that work.
 
+// The macros must be declared before the modules that use them.
+#[macro_use]
+mod common_fields;
+
 mod acls;
 mod admin_items;
 mod alter_replica_log_dirs;
 mod api_versions;
-mod codes;
 pub(crate) mod configs;
 mod create_partitions;
 mod create_topics;
@@ -58,13 +61,12 @@ use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 mod tests;
 
 pub(crate) use api_versions::unsupported_api_versions;
-pub(crate) use codes::CommonFields;
 use groups::{classic, consumer, describe, offsets};
 use transactions::{end, join, markers};
 
 use crate::frame::{BudgetShare, Frame, RequestHeader};
 use crate::held_heartbeats::HeldHeartbeats;
-use crate::known_errors;
+use crate::known_errors::{self, KnownErrors};
 use crate::layout::{Layout, LayoutError};
 use crate::listener::KafkaListener;
 use crate::login::Login;
@@ -72,8 +74,20 @@ use crate::reply::{self, EncodeError, ReplyHeader};
 
 /// The APIs that are served, in the order of their keys.
 pub(crate) const APIS: &[KafkaApi] = &[
-    KafkaApi::new::<ProduceRequest>(ApiKey::Produce, (3, 13), produce::LAYOUT, Dispatch::Produce),
-    KafkaApi::new::<FetchRequest>(ApiKey::Fetch, (4, 18), fetch::LAYOUT, Dispatch::Handler(fetch::run)),
+    KafkaApi::new::<ProduceRequest>(
+        ApiKey::Produce,
+        (3, 13),
+        produce::LAYOUT,
+        produce::KNOWN_ERRORS,
+        Dispatch::Produce,
+    ),
+    KafkaApi::new::<FetchRequest>(
+        ApiKey::Fetch,
+        (4, 18),
+        fetch::LAYOUT,
+        fetch::KNOWN_ERRORS,
+        Dispatch::Handler(fetch::run),
+    ),
     KafkaApi::of_handler::<list_offsets::ListOffsets>(),
     KafkaApi::of_handler::<metadata::Metadata>(),
     KafkaApi::of_handler::<offsets::OffsetCommit>(),
@@ -337,13 +351,23 @@ pub(crate) enum CloseConnection {
 /// An API whose response is a message of the `kafka-protocol` crate. The others have code of their own instead.
 pub(crate) trait Handler {
     type Request: Decodable + Send;
-    type Response: Encodable + CommonFields + Send;
+    type Response: Encodable + Send;
     const KEY: ApiKey;
     /// The oldest and the newest version that is served.
     const VERSIONS: (i16, i16);
     const LAYOUT: Layout;
+    const KNOWN_ERRORS: KnownErrors;
     /// True if the header of the response has tagged fields in flexible versions.
     const FLEXIBLE_REPLY_HEADER: bool = true;
+
+    /// Returns all error codes of the response, including those of successes. `common_fields!` implements this function
+    /// and the next.
+    fn error_codes(response: &mut Self::Response) -> impl Iterator<Item = &mut i16>;
+
+    /// Returns the time for which the client has to wait. Returns `None` for responses that have no such field.
+    fn throttle_time_ms(_: &mut Self::Response) -> Option<&mut i32> {
+        None
+    }
 
     fn handle(
         call: &Call,
@@ -369,6 +393,7 @@ pub(crate) struct KafkaApi {
     pub first: i16,
     pub last: i16,
     pub layout: Layout,
+    pub known_errors: KnownErrors,
     pub dispatch: Dispatch,
     /// Decodes a request body and drops the result, for tests.
     try_decode: fn(&KafkaApi, i16, Bytes) -> Result<(), CloseConnection>,
@@ -377,13 +402,19 @@ pub(crate) struct KafkaApi {
 impl KafkaApi {
     const fn of_handler<H: Handler>() -> Self {
         let (first, last) = H::VERSIONS;
-        Self::new::<H::Request>(H::KEY, (first, last), H::LAYOUT, Dispatch::Handler(handle::<H>))
+        Self::new::<H::Request>(H::KEY, (first, last), H::LAYOUT, H::KNOWN_ERRORS, Dispatch::Handler(handle::<H>))
     }
 
-    const fn new<M: Decodable>(key: ApiKey, (first, last): (i16, i16), layout: Layout, dispatch: Dispatch) -> Self {
+    const fn new<M: Decodable>(
+        key: ApiKey,
+        (first, last): (i16, i16),
+        layout: Layout,
+        known_errors: KnownErrors,
+        dispatch: Dispatch,
+    ) -> Self {
         let try_decode: fn(&Self, i16, Bytes) -> Result<(), CloseConnection> =
             |api, version, body| decode::<M>(api.key, &api.layout, version, body).map(|_| ());
-        Self { key, first, last, layout, dispatch, try_decode }
+        Self { key, first, last, layout, known_errors, dispatch, try_decode }
     }
 
     /// Returns the API with this key. Fails if it is not served in this version.
@@ -449,11 +480,11 @@ fn handle<H: Handler>(call: Call, body: Bytes) -> BoxFuture<'static, Result<Resp
         }
         let (response, spent) = measure_time(H::handle(&call, request)).await;
         let mut response = response?;
-        if let Some(told_ms) = response.throttle_time_ms() {
+        if let Some(told_ms) = H::throttle_time_ms(&mut response) {
             *told_ms = call.throttle(call.charge_time(spent).min(time_throttle_max(&call, H::KEY))).max(*told_ms);
         }
-        known_errors::replace_unknown(H::KEY, &mut response);
-        call.listener.metrics.count_errors(H::KEY, &mut response);
+        known_errors::replace_unknown(H::KEY, H::error_codes(&mut response));
+        call.listener.metrics.count_errors(H::KEY, H::error_codes(&mut response));
         let header = call.reply_header();
         let header = ReplyHeader { is_flexible: header.is_flexible && H::FLEXIBLE_REPLY_HEADER, ..header };
         Ok(vec![reply::encode_frame(header, &response, call.version)?])

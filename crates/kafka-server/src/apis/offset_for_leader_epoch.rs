@@ -15,7 +15,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPa
 use kafka_protocol::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
 use kafka_protocol::messages::{ApiKey, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
 
-use super::{Call, CloseConnection, Handler, topics};
+use super::{Call, CloseConnection, Handler, KnownErrors, topics};
 use crate::layout::{Layout, array, int32, text};
 
 pub(super) struct OffsetForLeaderEpoch;
@@ -27,6 +27,19 @@ impl Handler for OffsetForLeaderEpoch {
     const VERSIONS: (i16, i16) = (2, 4);
     const LAYOUT: Layout =
         Layout { flexible: 4, fields: &[int32().since(3), array(&[text(), array(&[int32(), int32(), int32()])])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::NotLeaderOrFollower,
+        errors: &[
+            ResponseError::NotLeaderOrFollower,
+            ResponseError::ReplicaNotAvailable,
+            ResponseError::KafkaStorageError,
+            ResponseError::FencedLeaderEpoch,
+            ResponseError::UnknownLeaderEpoch,
+            ResponseError::OffsetNotAvailable,
+            ResponseError::UnknownTopicOrPartition,
+        ],
+    };
+    common_fields!(topics[partitions[error_code]]);
 
     async fn handle(call: &Call, request: OffsetForLeaderEpochRequest) -> Result<Self::Response, CloseConnection> {
         let image: &ClusterImage = &call.listener.api.image();

@@ -26,7 +26,7 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::time::Instant;
 
 use super::metadata::node_id;
-use super::{Call, CloseConnection, ResponseBytes, decode, topics};
+use super::{Call, CloseConnection, KnownErrors, ResponseBytes, decode, topics};
 use crate::error::{self, Responder};
 use crate::known_errors;
 use crate::layout::{Layout, array, blob, int16, int32, text, uuid};
@@ -42,6 +42,35 @@ const KNOWS_ABORTABLE: i16 = 11;
 pub(crate) const LAYOUT: Layout = Layout {
     flexible: 9,
     fields: &[text(), int16(), int32(), array(&[text().until(12), uuid().since(13), array(&[int32(), blob()])])],
+};
+pub(super) const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+    retry: ResponseError::NotLeaderOrFollower,
+    errors: &[
+        ResponseError::NotLeaderOrFollower,
+        ResponseError::UnknownTopicOrPartition,
+        ResponseError::UnknownTopicId,
+        ResponseError::RequestTimedOut,
+        ResponseError::NotEnoughReplicas,
+        ResponseError::NotEnoughReplicasAfterAppend,
+        ResponseError::KafkaStorageError,
+        ResponseError::CorruptMessage,
+        ResponseError::MessageTooLarge,
+        ResponseError::RecordListTooLarge,
+        ResponseError::InvalidRecord,
+        ResponseError::InvalidTimestamp,
+        ResponseError::InvalidTopicException,
+        ResponseError::InvalidRequiredAcks,
+        ResponseError::InvalidRequest,
+        ResponseError::UnsupportedForMessageFormat,
+        ResponseError::UnsupportedCompressionType,
+        ResponseError::OutOfOrderSequenceNumber,
+        ResponseError::DuplicateSequenceNumber,
+        ResponseError::UnknownProducerId,
+        ResponseError::InvalidProducerEpoch,
+        ResponseError::InvalidProducerIdMapping,
+        ResponseError::InvalidTxnState,
+        ResponseError::TransactionAbortable,
+    ],
 };
 /// First version that names topics by id.
 const BY_ID: i16 = 13;
@@ -273,10 +302,14 @@ impl PendingRequest {
         if acks == Acks::None {
             return Ok(None);
         }
-        known_errors::replace_unknown(ApiKey::Produce, &mut response);
-        call.listener.metrics.count_errors(ApiKey::Produce, &mut response);
+        known_errors::replace_unknown(ApiKey::Produce, error_codes(&mut response));
+        call.listener.metrics.count_errors(ApiKey::Produce, error_codes(&mut response));
         Ok(Some(vec![reply::encode_frame(call.reply_header(), &response, call.version)?]))
     }
+}
+
+fn error_codes(response: &mut ProduceResponse) -> impl Iterator<Item = &mut i16> {
+    codes_of!(response: responses[partition_responses[error_code]])
 }
 
 fn rejected(error: ResponseError, message: Option<String>) -> PartitionProduceResponse {

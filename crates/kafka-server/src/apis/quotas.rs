@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin_items::{ItemError, code_and_message};
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int8, int64, text};
 
 /// The parts of the entities that quotas can be for.
@@ -36,6 +36,8 @@ impl Handler for DescribeClientQuotas {
     const KEY: ApiKey = ApiKey::DescribeClientQuotas;
     const VERSIONS: (i16, i16) = (0, 1);
     const LAYOUT: Layout = Layout { flexible: 1, fields: &[array(&[text(), int8(), text()]), int8()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let quotas = call.listener.api.admin.describe_quotas(&call.caller()).await.map_err(ItemError::from);
@@ -137,6 +139,8 @@ impl Handler for AlterClientQuotas {
         flexible: 1,
         fields: &[array(&[array(&[text(), text()]), array(&[text(), int64(), int8()])]), int8()],
     };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(entries[error_code]);
 
     /// Changes the quotas of one entity after the other. Each entity gets all of its changes, or none.
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {

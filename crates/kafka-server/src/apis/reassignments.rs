@@ -22,7 +22,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::admin_items::{Deadline, ItemError, code_and_message};
 use super::create_topics::replicas;
 use super::metadata::node_id;
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int8, int32, int32s, text};
 
 /// Partitions of a request by number, and whether the request can be sent on for them.
@@ -37,6 +37,8 @@ impl Handler for AlterPartitionReassignments {
     const VERSIONS: (i16, i16) = (0, 1);
     const LAYOUT: Layout =
         Layout { flexible: 0, fields: &[int32(), int8().since(1), array(&[text(), array(&[int32(), int32s()])])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code, responses[partitions[error_code]]);
 
     async fn handle(
         call: &Call,
@@ -111,6 +113,8 @@ impl Handler for ListPartitionReassignments {
     const KEY: ApiKey = ApiKey::ListPartitionReassignments;
     const VERSIONS: (i16, i16) = (0, 0);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[int32(), array(&[text(), int32s()])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code);
 
     async fn handle(
         call: &Call,

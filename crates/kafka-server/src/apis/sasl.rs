@@ -6,7 +6,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, blob, text};
 
@@ -18,6 +18,8 @@ impl Handler for SaslHandshake {
     const KEY: ApiKey = ApiKey::SaslHandshake;
     const VERSIONS: (i16, i16) = (0, 1);
     const LAYOUT: Layout = Layout { flexible: Layout::NEVER_FLEXIBLE, fields: &[text()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(without throttle_time_ms: error_code);
 
     async fn handle(call: &Call, request: SaslHandshakeRequest) -> Result<SaslHandshakeResponse, CloseConnection> {
         let login = &call.client.login;
@@ -42,6 +44,8 @@ impl Handler for SaslAuthenticate {
     const KEY: ApiKey = ApiKey::SaslAuthenticate;
     const VERSIONS: (i16, i16) = (0, 2);
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[blob()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(without throttle_time_ms: error_code);
 
     async fn handle(
         call: &Call,

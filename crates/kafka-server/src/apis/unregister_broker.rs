@@ -4,7 +4,7 @@ use highwater_types::{BrokerId, RequestError};
 use kafka_protocol::messages::{ApiKey, UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 use super::admin_items::{ItemError, code_and_message};
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, int32};
 
 pub(super) struct UnregisterBroker;
@@ -15,6 +15,8 @@ impl Handler for UnregisterBroker {
     const KEY: ApiKey = ApiKey::UnregisterBroker;
     const VERSIONS: (i16, i16) = (0, 0);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[int32()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code);
 
     async fn handle(
         call: &Call,

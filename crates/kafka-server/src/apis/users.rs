@@ -15,7 +15,7 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin_items::{ItemError, code_and_message};
-use super::{Call, CloseConnection, Handler};
+use super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, blob, int8, int32, text};
 
 pub(super) struct DescribeUserScramCredentials;
@@ -26,6 +26,8 @@ impl Handler for DescribeUserScramCredentials {
     const KEY: ApiKey = ApiKey::DescribeUserScramCredentials;
     const VERSIONS: (i16, i16) = (0, 0);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[array(&[text()])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code, results[error_code]);
 
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let users = call.listener.api.admin.describe_users(&call.caller()).await.map_err(ItemError::from);
@@ -73,6 +75,8 @@ impl Handler for AlterUserScramCredentials {
     const VERSIONS: (i16, i16) = (0, 0);
     const LAYOUT: Layout =
         Layout { flexible: 0, fields: &[array(&[text(), int8()]), array(&[text(), int8(), int32(), blob(), blob()])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(results[error_code]);
 
     /// Changes users one after the other. Each user gets all of its changes, or none.
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {

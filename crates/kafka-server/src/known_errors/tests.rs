@@ -1,24 +1,16 @@
-//! Tests the table of known errors against the APIs that are served, and against all errors of the broker.
+//! Tests the known errors of each API against all errors of the broker.
 
 use highwater_types::ErrorCode;
-use kafka_protocol::messages::SyncGroupResponse;
 
 use super::*;
-use crate::apis::APIS;
+use crate::apis::KafkaApi;
 use crate::error::{Responder, from_code};
-
-#[test]
-fn the_table_has_one_row_for_each_api_in_order() {
-    let rows: Vec<_> = API_ERRORS.iter().map(|row| row.api).collect();
-    let apis: Vec<_> = APIS.iter().map(|api| api.key).collect();
-    assert_eq!(rows, apis);
-}
 
 /// The client retries at the replacement, too, if it should retry at the error that the broker gave.
 #[test]
 fn every_error_of_the_broker_becomes_one_that_clients_of_the_api_handle() {
-    for ApiErrors { api, known } in API_ERRORS {
-        let KnownErrors::Only { errors, retry } = known else { continue };
+    for KafkaApi { key: api, known_errors, .. } in APIS {
+        let KnownErrors::Only { errors, retry } = known_errors else { continue };
         assert!(errors.contains(retry), "{api:?}");
         for responder in [Responder::Coordinator, Responder::Leader, Responder::Controller] {
             for code in ErrorCode::ALL {
@@ -57,7 +49,7 @@ fn errors_at_which_a_client_of_the_api_throws_are_replaced() {
     ] {
         assert_eq!(to_known_error(api, error), expected, "{api:?}");
     }
-    let mut response = SyncGroupResponse::default().with_error_code(CoordinatorLoadInProgress.code());
-    replace_unknown(ApiKey::SyncGroup, &mut response);
-    assert_eq!(response.error_code, RebalanceInProgress.code());
+    let mut codes = [CoordinatorLoadInProgress.code(), 0];
+    replace_unknown(ApiKey::SyncGroup, codes.iter_mut());
+    assert_eq!(codes, [RebalanceInProgress.code(), 0]);
 }

@@ -23,7 +23,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::cluster::BrokerChange;
 use super::{BROKER, GROUP, TOPIC, group, unsupported_resource_type};
 use crate::apis::admin_items::{ItemError, code_and_message, duplicates, run_concurrently};
-use crate::apis::{Call, CloseConnection, Handler};
+use crate::apis::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int8, text};
 
 /// The operations on a config, as in `AlterConfigOp.OpType` of Apache Kafka.
@@ -48,6 +48,8 @@ impl Handler for AlterConfigs {
     const VERSIONS: (i16, i16) = (0, 2);
     const LAYOUT: Layout =
         Layout { flexible: 2, fields: &[array(&[int8(), text(), array(&[text(), text()])]), int8()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(responses[error_code]);
 
     async fn handle(call: &Call, request: AlterConfigsRequest) -> Result<AlterConfigsResponse, CloseConnection> {
         let resources = request.resources.into_iter().map(|resource| {
@@ -83,6 +85,8 @@ impl Handler for IncrementalAlterConfigs {
     const VERSIONS: (i16, i16) = (0, 1);
     const LAYOUT: Layout =
         Layout { flexible: 1, fields: &[array(&[int8(), text(), array(&[text(), int8(), text()])]), int8()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(responses[error_code]);
 
     async fn handle(
         call: &Call,

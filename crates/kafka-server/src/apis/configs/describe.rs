@@ -16,7 +16,7 @@ use super::{
     broker, config_source, find_topic, type_code, unsupported_resource_type,
 };
 use crate::apis::admin_items::{ItemError, code_and_message};
-use crate::apis::{Call, CloseConnection, Handler};
+use crate::apis::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int8, text, texts};
 
 pub(in crate::apis) struct DescribeConfigs;
@@ -28,6 +28,8 @@ impl Handler for DescribeConfigs {
     const VERSIONS: (i16, i16) = (1, 4);
     const LAYOUT: Layout =
         Layout { flexible: 4, fields: &[array(&[int8(), text(), texts()]), int8(), int8().since(3)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(results[error_code]);
 
     async fn handle(call: &Call, request: DescribeConfigsRequest) -> Result<DescribeConfigsResponse, CloseConnection> {
         let include_synonyms = request.include_synonyms;

@@ -14,7 +14,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::{BROKER, GROUP, TOPIC};
 use crate::apis::admin_items::ItemError;
-use crate::apis::{Call, CloseConnection, Handler};
+use crate::apis::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, int8s};
 
 /// The types of resources that only Apache Kafka has configs for.
@@ -29,6 +29,8 @@ impl Handler for ListConfigResources {
     const KEY: ApiKey = ApiKey::ListConfigResources;
     const VERSIONS: (i16, i16) = (0, 1);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[int8s().since(1)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let types = if call.version == 0 { &[CLIENT_METRICS][..] } else { &request.resource_types };

@@ -27,7 +27,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, FetchRequest};
 use tokio::time::Instant;
 
-use super::{Call, CloseConnection, ResponseBytes, decode};
+use super::{Call, CloseConnection, KnownErrors, ResponseBytes, decode};
 use crate::layout::{Layout, array, int8, int32, int32s, int64, structure, text, uuid};
 use listed::{Listed, TopicKey};
 pub(crate) use reader::SetReader;
@@ -62,6 +62,21 @@ pub(crate) const LAYOUT: Layout = Layout {
         text().since(11),
         text().since(12).tagged(0),
         structure(&[int32(), int64()]).since(15).tagged(1),
+    ],
+};
+pub(super) const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+    retry: ResponseError::NotLeaderOrFollower,
+    errors: &[
+        ResponseError::NotLeaderOrFollower,
+        ResponseError::ReplicaNotAvailable,
+        ResponseError::KafkaStorageError,
+        ResponseError::FencedLeaderEpoch,
+        ResponseError::UnknownLeaderEpoch,
+        ResponseError::OffsetNotAvailable,
+        ResponseError::OffsetOutOfRange,
+        ResponseError::UnknownTopicOrPartition,
+        ResponseError::UnknownTopicId,
+        ResponseError::InconsistentTopicId,
     ],
 };
 /// The first version in which requests identify topics by id.

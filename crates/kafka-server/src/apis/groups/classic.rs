@@ -18,7 +18,7 @@ use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
-use super::super::{Call, CloseConnection, Handler};
+use super::super::{Call, CloseConnection, Handler, KnownErrors};
 use super::{client_id, error_code, milliseconds, readable_group, str_bytes, string_or_empty};
 use crate::error;
 use crate::layout::{Layout, array, blob, int32, text as string};
@@ -50,6 +50,25 @@ impl Handler for JoinGroup {
             string().since(8),
         ],
     };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::CoordinatorLoadInProgress,
+            ResponseError::RebalanceInProgress,
+            ResponseError::MemberIdRequired,
+            ResponseError::UnknownMemberId,
+            ResponseError::FencedInstanceId,
+            ResponseError::InconsistentGroupProtocol,
+            ResponseError::InvalidSessionTimeout,
+            ResponseError::InvalidGroupId,
+            ResponseError::GroupMaxSizeReached,
+            ResponseError::PolicyViolation,
+            ResponseError::UnsupportedVersion,
+        ],
+    };
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: JoinGroupRequest) -> Result<JoinGroupResponse, CloseConnection> {
         let member_id = request.member_id.clone();
@@ -143,6 +162,22 @@ impl Handler for SyncGroup {
             array(&[string(), blob()]),
         ],
     };
+    // A coordinator that is still loading the group does not know which members wait for an assignment. They have
+    // to join again.
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::RebalanceInProgress,
+        errors: &[
+            ResponseError::RebalanceInProgress,
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::IllegalGeneration,
+            ResponseError::UnknownMemberId,
+            ResponseError::InvalidGroupId,
+            ResponseError::FencedInstanceId,
+            ResponseError::InconsistentGroupProtocol,
+        ],
+    };
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: SyncGroupRequest) -> Result<SyncGroupResponse, CloseConnection> {
         Ok(match sync(call, request).await {
@@ -183,6 +218,19 @@ impl Handler for Heartbeat {
     const KEY: ApiKey = ApiKey::Heartbeat;
     const VERSIONS: (i16, i16) = (0, 4);
     const LAYOUT: Layout = Layout { flexible: 4, fields: &[string(), int32(), string(), string().since(3)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::RebalanceInProgress,
+            ResponseError::IllegalGeneration,
+            ResponseError::UnknownMemberId,
+            ResponseError::InvalidGroupId,
+            ResponseError::FencedInstanceId,
+        ],
+    };
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: HeartbeatRequest) -> Result<HeartbeatResponse, CloseConnection> {
         let code = heartbeat(call, &request)
@@ -215,6 +263,8 @@ impl Handler for LeaveGroup {
         flexible: 4,
         fields: &[string(), string().until(2), array(&[string(), string(), string().since(5)]).since(3)],
     };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code, members[error_code]);
 
     async fn handle(call: &Call, request: LeaveGroupRequest) -> Result<LeaveGroupResponse, CloseConnection> {
         let left = match leave(call, &request).await {

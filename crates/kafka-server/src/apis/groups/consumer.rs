@@ -13,7 +13,7 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::time::Instant;
 
 use super::super::topics::{topic_id, uuid_of};
-use super::super::{Call, CloseConnection, Handler};
+use super::super::{Call, CloseConnection, Handler, KnownErrors};
 use super::{client_id, indexes_by_topic, milliseconds, readable_group, str_bytes, string_or_empty, to_milliseconds};
 use crate::error;
 use crate::layout::{Layout, array, int32, int32s, text as string, texts, uuid};
@@ -46,6 +46,26 @@ impl Handler for ConsumerGroupHeartbeat {
             array(&[uuid(), int32s()]),
         ],
     };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::CoordinatorLoadInProgress,
+            ResponseError::FencedMemberEpoch,
+            ResponseError::UnknownMemberId,
+            ResponseError::UnreleasedInstanceId,
+            ResponseError::FencedInstanceId,
+            ResponseError::GroupIdNotFound,
+            ResponseError::GroupMaxSizeReached,
+            ResponseError::PolicyViolation,
+            ResponseError::UnsupportedAssignor,
+            ResponseError::InvalidRegularExpression,
+            ResponseError::InvalidRequest,
+            ResponseError::UnsupportedVersion,
+        ],
+    };
+    common_fields!(error_code);
 
     async fn handle(
         call: &Call,

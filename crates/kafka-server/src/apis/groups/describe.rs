@@ -17,7 +17,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::admin_items::distinct;
 use super::super::topics::uuid_of;
-use super::super::{Call, CloseConnection, Handler, operations};
+use super::super::{Call, CloseConnection, Handler, KnownErrors, operations};
 use super::{indexes_by_topic, str_bytes, str_bytes_or_null};
 use crate::error;
 use crate::layout::{Layout, int8, texts};
@@ -63,6 +63,8 @@ impl Handler for DescribeGroups {
     const KEY: ApiKey = ApiKey::DescribeGroups;
     const VERSIONS: (i16, i16) = (0, 6);
     const LAYOUT: Layout = Layout { flexible: 5, fields: &[texts(), int8().since(3)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(groups[error_code]);
 
     async fn handle(call: &Call, request: DescribeGroupsRequest) -> Result<DescribeGroupsResponse, CloseConnection> {
         let mut groups = Vec::with_capacity(request.groups.len());
@@ -123,6 +125,8 @@ impl Handler for ConsumerGroupDescribe {
     const KEY: ApiKey = ApiKey::ConsumerGroupDescribe;
     const VERSIONS: (i16, i16) = (0, 1);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[texts(), int8()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(groups[error_code]);
 
     async fn handle(
         call: &Call,
@@ -194,6 +198,8 @@ impl Handler for ListGroups {
     const KEY: ApiKey = ApiKey::ListGroups;
     const VERSIONS: (i16, i16) = (0, 5);
     const LAYOUT: Layout = Layout { flexible: 3, fields: &[texts().since(4), texts().since(5)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: ListGroupsRequest) -> Result<ListGroupsResponse, CloseConnection> {
         let response = ListGroupsResponse::default();
@@ -240,6 +246,8 @@ impl Handler for DeleteGroups {
     const KEY: ApiKey = ApiKey::DeleteGroups;
     const VERSIONS: (i16, i16) = (0, 2);
     const LAYOUT: Layout = Layout { flexible: 2, fields: &[texts()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(results[error_code]);
 
     async fn handle(call: &Call, request: DeleteGroupsRequest) -> Result<DeleteGroupsResponse, CloseConnection> {
         let mut results = Vec::with_capacity(request.groups_names.len());

@@ -15,7 +15,7 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::topics::{partition, resolve};
-use super::super::{Call, CloseConnection, Handler};
+use super::super::{Call, CloseConnection, Handler, KnownErrors};
 use super::late_commits::{Origin, origin};
 use super::{str_bytes, string_or_empty};
 use crate::error::{self, Responder};
@@ -199,6 +199,28 @@ impl Handler for OffsetCommit {
             array(&[string(), array(&[int32(), int64(), int32().since(6), string()])]),
         ],
     };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::CoordinatorLoadInProgress,
+            ResponseError::RequestTimedOut,
+            ResponseError::UnknownTopicOrPartition,
+            ResponseError::UnknownTopicId,
+            ResponseError::RebalanceInProgress,
+            ResponseError::IllegalGeneration,
+            ResponseError::UnknownMemberId,
+            ResponseError::FencedInstanceId,
+            ResponseError::StaleMemberEpoch,
+            ResponseError::GroupIdNotFound,
+            ResponseError::InvalidGroupId,
+            ResponseError::OffsetMetadataTooLarge,
+            ResponseError::InvalidCommitOffsetSize,
+            ResponseError::PolicyViolation,
+        ],
+    };
+    common_fields!(topics[partitions[error_code]]);
 
     async fn handle(call: &Call, request: OffsetCommitRequest) -> Result<OffsetCommitResponse, CloseConnection> {
         let image = call.listener.api.image();
@@ -273,6 +295,23 @@ impl Handler for OffsetFetch {
             int8().since(7),
         ],
     };
+    // Java consumers before 3.9 throw at COORDINATOR_NOT_AVAILABLE here. After NOT_COORDINATOR, librdkafka (2.16)
+    // never sends the request again if the coordinator is still the same broker.
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorLoadInProgress,
+        errors: &[
+            ResponseError::NotCoordinator,
+            ResponseError::CoordinatorLoadInProgress,
+            ResponseError::UnstableOffsetCommit,
+            ResponseError::UnknownTopicOrPartition,
+            ResponseError::UnknownTopicId,
+            ResponseError::UnknownMemberId,
+            ResponseError::StaleMemberEpoch,
+            ResponseError::GroupIdNotFound,
+            ResponseError::InvalidGroupId,
+        ],
+    };
+    common_fields!(error_code, topics[partitions[error_code]], groups[error_code, topics[partitions[error_code]]]);
 
     async fn handle(call: &Call, request: OffsetFetchRequest) -> Result<OffsetFetchResponse, CloseConnection> {
         let response = OffsetFetchResponse::default();
@@ -482,6 +521,8 @@ impl Handler for OffsetDelete {
     const VERSIONS: (i16, i16) = (0, 0);
     const LAYOUT: Layout =
         Layout { flexible: Layout::NEVER_FLEXIBLE, fields: &[string(), array(&[string(), array(&[int32()])])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code, topics[partitions[error_code]]);
 
     /// Deletes the offsets of one topic at a time. So if members subscribe to one of the topics, only that one is
     /// rejected.

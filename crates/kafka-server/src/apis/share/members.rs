@@ -8,6 +8,7 @@ use highwater_metadata::ClusterImage;
 use highwater_security::ResourceType;
 use highwater_types::share::ShareStart;
 use highwater_types::{MemberEpoch, RequestError, TopicPartition};
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
     ApiKey, ShareGroupDescribeRequest, ShareGroupDescribeResponse, ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse, share_group_describe_response as described,
@@ -18,7 +19,7 @@ use crate::apis::admin_items::distinct;
 use crate::apis::groups::describe::describe;
 use crate::apis::groups::{client_id, indexes_by_topic, str_bytes, to_milliseconds};
 use crate::apis::topics::uuid_of;
-use crate::apis::{Call, CloseConnection, Handler, operations};
+use crate::apis::{Call, CloseConnection, Handler, KnownErrors, operations};
 use crate::error;
 use crate::layout::{Layout, int8, int32, text, texts};
 
@@ -30,6 +31,22 @@ impl Handler for ShareGroupHeartbeat {
     const KEY: ApiKey = ApiKey::ShareGroupHeartbeat;
     const VERSIONS: (i16, i16) = (1, 1);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[text(), text(), int32(), text(), texts()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::CoordinatorLoadInProgress,
+            ResponseError::FencedMemberEpoch,
+            ResponseError::UnknownMemberId,
+            ResponseError::GroupIdNotFound,
+            ResponseError::GroupMaxSizeReached,
+            ResponseError::PolicyViolation,
+            ResponseError::InvalidRequest,
+            ResponseError::UnsupportedVersion,
+        ],
+    };
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let reply = async {
@@ -88,6 +105,8 @@ impl Handler for ShareGroupDescribe {
     const KEY: ApiKey = ApiKey::ShareGroupDescribe;
     const VERSIONS: (i16, i16) = (1, 1);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[texts(), int8()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(groups[error_code]);
 
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let mut response = ShareGroupDescribeResponse::default();

@@ -11,9 +11,10 @@ mod request;
 mod response;
 mod session;
 
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
 
-use super::{Dispatch, KafkaApi};
+use super::{Dispatch, KafkaApi, KnownErrors};
 pub(crate) use session::{OpenedSessions, ShareSessions};
 
 /// The row of ShareFetch in the table of APIs. This API and the next two encode their responses by hand.
@@ -22,6 +23,16 @@ pub(super) const FETCH: KafkaApi = KafkaApi {
     first: 1,
     last: 2,
     layout: request::FETCH_LAYOUT,
+    // The errors of a fetched partition. Java tolerates a few more, such as KAFKA_STORAGE_ERROR, but then keeps
+    // asking the same broker.
+    known_errors: KnownErrors::Only {
+        retry: ResponseError::NotLeaderOrFollower,
+        errors: &[
+            ResponseError::NotLeaderOrFollower,
+            ResponseError::UnknownTopicOrPartition,
+            ResponseError::UnknownTopicId,
+        ],
+    },
     dispatch: Dispatch::Handler(records::fetch),
     try_decode: |api, version, body| request::decode(api.key, version, body).map(drop),
 };
@@ -30,6 +41,18 @@ pub(super) const FETCH: KafkaApi = KafkaApi {
 pub(super) const ACKNOWLEDGE: KafkaApi = KafkaApi {
     key: ApiKey::ShareAcknowledge,
     layout: request::ACKNOWLEDGE_LAYOUT,
+    // The errors of a partition's acknowledgements, also of those in a ShareFetch request.
+    known_errors: KnownErrors::Only {
+        retry: ResponseError::NotLeaderOrFollower,
+        errors: &[
+            ResponseError::NotLeaderOrFollower,
+            ResponseError::UnknownTopicOrPartition,
+            ResponseError::UnknownTopicId,
+            ResponseError::RequestTimedOut,
+            ResponseError::InvalidRecordState,
+            ResponseError::InvalidRequest,
+        ],
+    },
     dispatch: Dispatch::Handler(records::acknowledge),
     ..FETCH
 };
@@ -40,6 +63,7 @@ pub(super) const DESCRIBE_OFFSETS: KafkaApi = KafkaApi {
     first: 0,
     last: 1,
     layout: offsets::DESCRIBE_LAYOUT,
+    known_errors: KnownErrors::Any,
     dispatch: Dispatch::Handler(offsets::describe),
     try_decode: |_, _, body| offsets::decode_describe(body).map(drop),
 };

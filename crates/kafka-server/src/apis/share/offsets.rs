@@ -23,7 +23,7 @@ use crate::apis::admin_items::distinct;
 use crate::apis::groups::offsets::{partition_error_code, rejected_partitions};
 use crate::apis::groups::{indexes_by_topic, str_bytes};
 use crate::apis::topics::{self, uuid_of};
-use crate::apis::{Call, CloseConnection, Handler, ResponseBytes, decode};
+use crate::apis::{Call, CloseConnection, Handler, KnownErrors, ResponseBytes, decode};
 use crate::error;
 use crate::layout::{Layout, array, int32, int32s, int64, text};
 use crate::reply::{VectoredReply, put_count, put_text};
@@ -163,6 +163,8 @@ impl Handler for AlterShareGroupOffsets {
     const KEY: ApiKey = ApiKey::AlterShareGroupOffsets;
     const VERSIONS: (i16, i16) = (0, 0);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[text(), array(&[text(), array(&[int32(), int64()])])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code, responses[partitions[error_code]]);
 
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let image = call.listener.api.image();
@@ -206,6 +208,8 @@ impl Handler for DeleteShareGroupOffsets {
     const KEY: ApiKey = ApiKey::DeleteShareGroupOffsets;
     const VERSIONS: (i16, i16) = (0, 0);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[text(), array(&[text()])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code, responses[error_code]);
 
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let image = call.listener.api.image();

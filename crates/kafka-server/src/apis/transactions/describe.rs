@@ -14,7 +14,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::admin_items::distinct;
 use super::super::groups::offsets::find_partition;
-use super::super::{Call, CloseConnection, Handler};
+use super::super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int32s, int64, int64s, text, texts};
 
@@ -29,6 +29,8 @@ impl Handler for DescribeProducers {
     const KEY: ApiKey = ApiKey::DescribeProducers;
     const VERSIONS: (i16, i16) = (0, 0);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[array(&[text(), int32s()])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(topics[partitions[error_code]]);
 
     async fn handle(
         call: &Call,
@@ -81,6 +83,8 @@ impl Handler for DescribeTransactions {
     const KEY: ApiKey = ApiKey::DescribeTransactions;
     const VERSIONS: (i16, i16) = (0, 0);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[texts()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(transaction_states[error_code]);
 
     async fn handle(
         call: &Call,
@@ -130,6 +134,8 @@ impl Handler for ListTransactions {
     const KEY: ApiKey = ApiKey::ListTransactions;
     const VERSIONS: (i16, i16) = (0, 2);
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[texts(), int64s(), int64().since(1), text().since(2)] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(error_code);
 
     async fn handle(
         call: &Call,

@@ -2,9 +2,10 @@
 
 use highwater_broker::requests::{ConnectionNumber, EndTransaction, names};
 use highwater_record::TransactionResult;
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, EndTxnRequest, EndTxnResponse};
 
-use super::super::{Call, CloseConnection, Handler};
+use super::super::{Call, CloseConnection, Handler, KnownErrors};
 use super::downgrade_producer_fenced;
 use crate::error;
 use crate::layout::{Layout, int8, int16, int64, text};
@@ -20,6 +21,21 @@ impl Handler for EndTxn {
     const KEY: ApiKey = ApiKey::EndTxn;
     const VERSIONS: (i16, i16) = (0, 5);
     const LAYOUT: Layout = Layout { flexible: 3, fields: &[text(), int64(), int16(), int8()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::CoordinatorLoadInProgress,
+            ResponseError::ConcurrentTransactions,
+            ResponseError::InvalidProducerEpoch,
+            ResponseError::ProducerFenced,
+            ResponseError::InvalidProducerIdMapping,
+            ResponseError::InvalidTxnState,
+            ResponseError::TransactionAbortable,
+        ],
+    };
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: EndTxnRequest) -> Result<EndTxnResponse, CloseConnection> {
         let ended = async {

@@ -16,7 +16,7 @@ use kafka_protocol::messages::*;
 use super::super::groups::offsets::{
     OffsetsToCommit, RequestedOffset, commit_error, find_partition, rejected_partitions,
 };
-use super::super::{Call, CloseConnection, Handler};
+use super::super::{Call, CloseConnection, Handler, KnownErrors};
 use super::downgrade_producer_fenced;
 use crate::error;
 use crate::layout::{Layout, array, int8, int16, int32, int32s, int64, text};
@@ -41,6 +41,27 @@ impl Handler for AddPartitionsToTxn {
             array(&[text(), int32s()]).until(3),
         ],
     };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::CoordinatorLoadInProgress,
+            ResponseError::ConcurrentTransactions,
+            ResponseError::UnknownTopicOrPartition,
+            ResponseError::OperationNotAttempted,
+            ResponseError::InvalidProducerEpoch,
+            ResponseError::ProducerFenced,
+            ResponseError::InvalidProducerIdMapping,
+            ResponseError::InvalidTxnState,
+            ResponseError::TransactionAbortable,
+        ],
+    };
+    common_fields!(
+        error_code,
+        results_by_topic_v3_and_below[results_by_partition[partition_error_code]],
+        results_by_transaction[topic_results[results_by_partition[partition_error_code]]]
+    );
 
     async fn handle(
         call: &Call,
@@ -128,6 +149,22 @@ impl Handler for AddOffsetsToTxn {
     const KEY: ApiKey = ApiKey::AddOffsetsToTxn;
     const VERSIONS: (i16, i16) = (0, 4);
     const LAYOUT: Layout = Layout { flexible: 3, fields: &[text(), int64(), int16(), text()] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::CoordinatorLoadInProgress,
+            ResponseError::ConcurrentTransactions,
+            ResponseError::InvalidProducerEpoch,
+            ResponseError::ProducerFenced,
+            ResponseError::InvalidProducerIdMapping,
+            ResponseError::InvalidTxnState,
+            ResponseError::InvalidGroupId,
+            ResponseError::TransactionAbortable,
+        ],
+    };
+    common_fields!(error_code);
 
     async fn handle(call: &Call, request: AddOffsetsToTxnRequest) -> Result<AddOffsetsToTxnResponse, CloseConnection> {
         let response = AddOffsetsToTxnResponse::default();
@@ -176,6 +213,28 @@ impl Handler for TxnOffsetCommit {
             array(&[text(), array(&[int32(), int64(), int32().since(2), text()])]),
         ],
     };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Only {
+        retry: ResponseError::CoordinatorNotAvailable,
+        errors: &[
+            ResponseError::CoordinatorNotAvailable,
+            ResponseError::NotCoordinator,
+            ResponseError::CoordinatorLoadInProgress,
+            ResponseError::RequestTimedOut,
+            ResponseError::UnknownTopicOrPartition,
+            ResponseError::IllegalGeneration,
+            ResponseError::UnknownMemberId,
+            ResponseError::FencedInstanceId,
+            ResponseError::InvalidProducerEpoch,
+            ResponseError::InvalidProducerIdMapping,
+            ResponseError::InvalidTxnState,
+            ResponseError::InvalidGroupId,
+            ResponseError::OffsetMetadataTooLarge,
+            ResponseError::InvalidCommitOffsetSize,
+            ResponseError::PolicyViolation,
+            ResponseError::TransactionAbortable,
+        ],
+    };
+    common_fields!(topics[partitions[error_code]]);
 
     async fn handle(call: &Call, request: TxnOffsetCommitRequest) -> Result<TxnOffsetCommitResponse, CloseConnection> {
         let image = call.listener.api.image();

@@ -10,7 +10,7 @@ use kafka_protocol::messages::write_txn_markers_response::{
 };
 use kafka_protocol::messages::{ApiKey, TopicName, WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 
-use super::super::{Call, CloseConnection, Handler, topics};
+use super::super::{Call, CloseConnection, Handler, KnownErrors, topics};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int8, int16, int32, int32s, int64, text};
 
@@ -23,6 +23,8 @@ impl Handler for WriteTxnMarkers {
     const VERSIONS: (i16, i16) = (1, 1);
     const LAYOUT: Layout =
         Layout { flexible: 1, fields: &[array(&[int64(), int16(), int8(), array(&[text(), int32s()]), int32()])] };
+    const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
+    common_fields!(without throttle_time_ms: markers[topics[partitions[error_code]]]);
 
     async fn handle(call: &Call, request: WriteTxnMarkersRequest) -> Result<WriteTxnMarkersResponse, CloseConnection> {
         let mut markers = Vec::with_capacity(request.markers.len());
