@@ -1,9 +1,9 @@
 //! Checks the lengths and counts in a request or a response before the message is decoded.
 //!
-//! The decoder of the `kafka-protocol` crate allocates memory for as many array elements as a message states, before it
-//! reads the first one. A Metadata request with the four bytes `7f ff ff ff` as its number of topics would allocate 154
-//! GB (T47). So the broker describes the fields of each request in a [`Layout`], and the client those of each response.
-//! A message is only decoded if its bytes match.
+//! The decoder of the `kafka-protocol` crate accepts as many array elements as a message has bytes left, and allocates
+//! memory for all of them before it reads the first one. A decoded element takes far more than one byte (T47). So the
+//! broker describes the fields of each request in a [`Layout`], and the client those of each response. A message is
+//! only decoded if its bytes match.
 //!
 //! **Invariant**: a message that passed the check has all array elements and tagged fields that it states. A request
 //! has at most [`ELEMENTS_MAX`] of them. No string is longer than [`TEXT_BYTES_MAX`].
