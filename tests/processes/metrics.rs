@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use highwater_client::PartitionMetadata;
-use highwater_metrics::exposition::Exposition;
 use highwater_metrics::families;
 use highwater_testkit::NodeId;
+use highwater_testkit::exposition::Exposition;
 use highwater_tls::{Authority, CertificateFiles};
 use highwater_types::{BrokerId, NodeName};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

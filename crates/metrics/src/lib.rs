@@ -8,7 +8,6 @@
 //! **Invariant**: a [`Page`] states help and type of a metric once, however many components add samples to it.
 
 mod counter;
-pub mod exposition;
 pub mod families;
 mod histogram;
 mod page;

@@ -71,8 +71,9 @@ fn escaped(value: &str) -> String {
 mod tests {
     use std::time::Duration;
 
+    use highwater_testkit::exposition::Exposition;
+
     use super::*;
-    use crate::exposition::Exposition;
     use crate::families;
 
     #[test]

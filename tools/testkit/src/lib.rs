@@ -2,6 +2,7 @@
 //! history against the guarantees, and faults that follow from a seed.
 
 pub mod chaos;
+pub mod exposition;
 pub mod grpc_connection;
 pub mod history;
 pub mod kafka;

@@ -126,7 +126,7 @@ fn write_counters(group: &str, topic: &str, counters: &QueueCounters, page: &mut
 #[cfg(test)]
 mod tests {
     use highwater_metadata::{Record, TopicState};
-    use highwater_metrics::exposition::Exposition;
+    use highwater_testkit::exposition::Exposition;
     use highwater_types::{Offset, PartitionId, TopicId, TopicName, TopicPartition};
 
     use super::super::groups::PAIRS_MAX;

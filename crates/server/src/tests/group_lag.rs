@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use highwater_broker::requests::Caller;
 use highwater_diagnostics::GroupState;
 use highwater_metrics::Page;
-use highwater_metrics::exposition::Exposition;
 use highwater_proto::v1::{self, CoordinatorKind};
 use highwater_proto::{error_from_status, topic_id_bytes};
 use highwater_storage::sim::SimDisk;
+use highwater_testkit::exposition::Exposition;
 use highwater_types::{ErrorCode, Offset, TopicPartition};
 
 use super::coordinator::{ask_until_ready, coordinator};

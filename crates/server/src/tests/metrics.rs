@@ -1,9 +1,9 @@
 //! Tests of the metrics of complete brokers.
 
-use highwater_metrics::exposition::Exposition;
 use highwater_metrics::{Page, families};
 use highwater_proto::v1;
 use highwater_storage::sim::SimDisk;
+use highwater_testkit::exposition::Exposition;
 use highwater_types::ErrorCode;
 
 use super::harness::{batch, error_code, eventually, fetch_request, partition_of, soon};

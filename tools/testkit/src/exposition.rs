@@ -1,4 +1,4 @@
-//! Parses Prometheus' text format strictly, for tests and for tools that read a node's metrics.
+//! Parses Prometheus' text format strictly, for tests that read a node's metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
