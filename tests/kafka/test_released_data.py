@@ -11,7 +11,8 @@ from released_data import COMMITTED_OFFSET, GROUP, ORDERS, PRICES, RELEASED_OFFS
 from released_data import consumer, read, server, work, write
 from test_restore import committed, restore, running
 
-ARCHIVES = sorted((Path(__file__).parent.parent / "releases").glob("*.tar.xz"))
+RELEASES = Path(__file__).parent.parent / "releases"
+ARCHIVES = sorted(RELEASES.glob("*.tar.xz"))
 
 
 def version(archive):
@@ -30,10 +31,30 @@ def released(request, binary, tmp_path_factory):
     secured.start()
     yield secured
     secured.end()
+    assert "corrupt or torn" not in secured.node.log()
 
 
 def test_there_is_a_release():
     assert ARCHIVES
+
+
+def test_a_node_of_0_6_0_that_was_not_shut_down_cleanly_is_rejected_unchanged(binary, tmp_path):
+    """Must come before the tests that use `released`, because both servers have the same ports."""
+    node = server(binary, extract(RELEASES / "0.6.0.tar.xz", tmp_path)).node
+    (tmp_path / "broker" / "clean-shutdown.json").unlink()
+
+    def files():
+        paths = [*(tmp_path / "controller").rglob("*"), *(tmp_path / "broker").rglob("*")]
+        return {path: path.read_bytes() for path in paths if path.is_file()}
+
+    before = files()
+    node.start()
+    try:
+        assert node.process.wait(SOON_S) != 0
+    finally:
+        node.kill()
+    assert "was not shut down cleanly" in node.log()
+    assert files() == before
 
 
 @pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "SCRAM-SHA-512"])
@@ -53,8 +74,10 @@ def test_a_compacted_topic_has_the_last_value_of_each_key(released):
     assert [record for record in records if record != (b"c", None)] == list(PRICES.items())
 
 
-def test_a_tiered_topic_has_the_records_that_are_only_in_the_bucket(released):
+def test_a_tiered_topic_has_the_records_that_are_only_in_the_bucket_and_continues_after_them(released):
     assert read(released.as_admin(), "history") == ORDERS
+    write(confluent_kafka.Producer({**released.as_admin(), "enable.idempotence": True}), "history", ORDERS)
+    assert read(released.as_admin(), "history") == ORDERS + ORDERS
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=version)

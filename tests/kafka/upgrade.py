@@ -13,21 +13,14 @@ import pytest
 
 from backups import committed
 from clients import Confluent
-from cluster import SOON_S, Cluster, reserve_ports, run_command, until
+from cluster import Cluster, reserve_ports, until
 from conftest import NOTHING_MOVES_BY_ITSELF
-from loads import ConfluentLoad, ConfluentTransactionLoad, Reader, all_in_sync, check_log
-from released_data import ORDERS, PRICES, read, server, write
-
-
-def needs_conversion():
-    """Returns whether the previous release is 0.6.0, which can't run beside later ones."""
-    return "0.6.0" in run_command(os.environ["HIGHWATER_PREVIOUS"], "--version")
+from loads import ConfluentLoad, ConfluentTransactionLoad, Reader, check_log
+from released_data import ORDERS, PRICES, read, write
 
 
 @pytest.fixture
 def previous():
-    if not needs_conversion():
-        pytest.skip("only a cluster of 0.6.0 is converted")
     return os.environ["HIGHWATER_PREVIOUS"]
 
 
@@ -43,29 +36,9 @@ def cluster_of(release, tmp_path):
         yield cluster
 
 
-@pytest.fixture
-def old_cluster(previous, tmp_path):
-    with cluster_of(previous, tmp_path) as cluster:
-        yield cluster
-
-
 def create_topic(cluster, name, partitions, *configs):
     flags = [word for config in configs for word in ("-c", config)]
     cluster.command("topic", "create", name, "-p", partitions, "-r", 3, *flags)
-
-
-def run_loads(cluster, name):
-    """Writes plain records and transactions to two new topics, and returns both loads when they have ended."""
-    records = ConfluentLoad(cluster.kafka, f"{name}-records")
-    transactions = ConfluentTransactionLoad(cluster.kafka, f"{name}-transactions", "upgrade")
-    for load in records, transactions:
-        create_topic(cluster, load.topic, 6)
-        load.start()
-    records.until_acknowledged(2000)
-    transactions.until_committed(6)
-    records.end()
-    transactions.end()
-    return records, transactions
 
 
 def write_compacted_and_tiered(cluster, settings):
@@ -86,19 +59,7 @@ def write_compacted_and_tiered(cluster, settings):
     until("local retention", lambda: tier()["local_start_offset"] >= 10)
 
 
-def check_rejected(node, binary, reason):
-    node.binary = str(binary)
-    node.start()
-    try:
-        assert node.process.wait(SOON_S) != 0
-    finally:
-        node.kill()
-    assert reason in node.log()
-
-
-def test_a_rolling_upgrade_can_be_rolled_back_until_it_is_finalized(binary, tmp_path):
-    # After 0.6.0, this only shows that the steps of the guide lose nothing.
-    previous = binary if needs_conversion() else os.environ["HIGHWATER_PREVIOUS"]
+def test_a_rolling_upgrade_can_be_rolled_back_until_it_is_finalized(binary, previous, tmp_path):
     with cluster_of(previous, tmp_path) as cluster:
         settings = {"bootstrap.servers": cluster.kafka}
         records = ConfluentLoad(cluster.kafka, "records")
@@ -144,8 +105,7 @@ def test_a_rolling_upgrade_can_be_rolled_back_until_it_is_finalized(binary, tmp_
 
 
 @pytest.mark.parametrize("receiver_is_new", [True, False])
-def test_a_controller_catches_up_by_a_snapshot_of_the_other_release(binary, tmp_path, receiver_is_new):
-    previous = binary if needs_conversion() else os.environ["HIGHWATER_PREVIOUS"]
+def test_a_controller_catches_up_by_a_snapshot_of_the_other_release(binary, previous, tmp_path, receiver_is_new):
     sender, receiver = (previous, binary) if receiver_is_new else (binary, previous)
     # The log is purged after a few entries.
     settings = [*NOTHING_MOVES_BY_ITSELF, "controller.snapshot_interval_entries=5"]
@@ -166,53 +126,3 @@ def test_a_controller_catches_up_by_a_snapshot_of_the_other_release(binary, tmp_
         cluster.controller.stop()
         create_topic(cluster, "afterwards", 1)
         cluster.describe("missed-0")
-
-
-def test_a_cleanly_stopped_cluster_is_converted_and_cannot_go_back(old_cluster, binary, previous):
-    cluster, settings = old_cluster, {"bootstrap.servers": old_cluster.kafka}
-    old_loads = run_loads(cluster, "old")
-    write_compacted_and_tiered(cluster, settings)
-    committed(cluster, "billing", "history", 12)
-    cluster.end()
-
-    nodes = [*cluster.controllers, *cluster.brokers.values()]
-    for upgraded in cluster, *nodes:
-        upgraded.binary = str(binary)
-    cluster.start()
-    until("a healthy cluster", cluster.is_healthy)
-    until("all replicas in sync", lambda: all_in_sync(cluster, "old-records"))
-    for records, transactions in old_loads, run_loads(cluster, "new"):
-        check_log(Confluent(cluster.kafka), records)
-        transactions.check_log()
-    assert dict(read(settings, "prices")) == PRICES
-    write(confluent_kafka.Producer({**settings, "enable.idempotence": True}), "history", ORDERS)
-    assert read(settings, "history") == ORDERS + ORDERS
-    assert committed(cluster, "billing", "history") == 12
-    cluster.end()
-
-    for node in nodes:
-        assert "corrupt or torn" not in node.log()
-        # A controller of 0.6.0 reads the store's checksum before its format version.
-        reason = "an unknown key" if node in cluster.controllers else "start this node with the newer release"
-        check_rejected(node, previous, reason)
-
-
-def test_a_killed_node_is_rejected_unchanged_until_it_was_stopped_cleanly(binary, previous, tmp_path):
-    secured = server(previous, tmp_path)
-
-    def files():
-        paths = [*(tmp_path / "controller").rglob("*"), *(tmp_path / "broker").rglob("*")]
-        return {path: path.read_bytes() for path in paths if path.is_file()}
-
-    with secured.serving():
-        producer = confluent_kafka.Producer({**secured.as_admin(), "enable.idempotence": True})
-        write(producer, secured.create_topic("orders"), ORDERS)
-        secured.node.kill()
-    before = files()
-    check_rejected(secured.node, binary, "was not shut down cleanly")
-    assert files() == before
-
-    for version in previous, binary:
-        secured.node.binary = str(version)
-        with secured.serving():
-            assert read(secured.as_admin(), "orders") == ORDERS
