@@ -56,6 +56,16 @@ pub fn members(fake: &Fake) -> usize {
     fake.lock().coordination.groups.get("g").map_or(0, |group| group.members.len())
 }
 
+/// Polls until `holds` returns true. Panics if that takes too long.
+async fn poll_until(consumer: &mut GroupConsumer, holds: impl Fn(&GroupConsumer) -> bool) {
+    soon(async {
+        while !holds(consumer) {
+            consumer.poll(Duration::from_millis(20)).await.unwrap();
+        }
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn positions_are_committed_with_their_leader_epochs_and_checked_when_reading_goes_on() {
     let fake = cluster(1, 1).await;
@@ -158,11 +168,7 @@ async fn a_second_member_takes_over_where_the_first_one_committed_while_it_still
     assert_eq!(events.all(), [("assigned", vec![0, 1])]);
     let mut two = member(&fake, config()).await;
     two.subscribe("t");
-    let (taken, ()) = tokio::join!(poll(&mut two), async {
-        while events.all().len() < 2 {
-            soon(one.poll(Duration::from_millis(20))).await.unwrap();
-        }
-    });
+    let (taken, ()) = tokio::join!(poll(&mut two), poll_until(&mut one, |_| events.all().len() >= 2));
     let moved = taken[0].partition.get();
     assert_eq!(events.all()[1], ("revoked", vec![moved]));
     // The listener has committed this offset before the partition was given up.
@@ -170,9 +176,7 @@ async fn a_second_member_takes_over_where_the_first_one_committed_while_it_still
     assert_eq!(one.assignment().len(), 1);
     drop(two);
     until("the second one has left", || members(&fake) == 1).await;
-    while one.assignment().len() < 2 {
-        soon(one.poll(Duration::from_millis(20))).await.unwrap();
-    }
+    poll_until(&mut one, |one| one.assignment().len() >= 2).await;
     assert_eq!(events.all()[2], ("assigned", vec![moved]));
 }
 
@@ -185,9 +189,7 @@ async fn a_fenced_member_loses_its_partitions_and_joins_again() {
     poll(&mut one).await;
     fake.lock().coordination.groups.get_mut("g").unwrap().members.clear();
     until("it has joined again", || members(&fake) == 1).await;
-    while events.all().len() < 3 {
-        soon(one.poll(Duration::from_millis(20))).await.unwrap();
-    }
+    poll_until(&mut one, |_| events.all().len() >= 3).await;
     assert_eq!(events.all()[1..], [("lost", vec![0, 1]), ("assigned", vec![0, 1])]);
 }
 
@@ -392,11 +394,14 @@ async fn a_final_rejection_is_returned_and_a_temporary_one_is_retried() {
     one.subscribe("t");
     poll(&mut one).await;
     fake.lock().coordination.on("group_heartbeat", [OnCall::Reject(error(ErrorCode::FencedInstanceId))]);
-    let rejected = loop {
-        if let Err(error) = soon(one.poll(Duration::from_millis(20))).await {
-            break error;
+    let rejected = soon(async {
+        loop {
+            if let Err(error) = one.poll(Duration::from_millis(20)).await {
+                break error;
+            }
         }
-    };
+    })
+    .await;
     assert!(matches!(rejected, ConsumeError::Group { code: ErrorCode::FencedInstanceId, .. }), "{rejected}");
     assert!(one.assignment().is_empty());
 }

@@ -995,17 +995,22 @@ proptest! {
                 }
             }
         }
-        // In the end the remaining members own all partitions.
-        let mut left: Vec<&mut Client> = clients.values_mut().collect();
-        for _ in 0..6 {
-            world.pass(Duration::from_millis(4_000));
-            left.retain_mut(|client| client.beat(&mut world).is_ok());
+        // In the end the remaining members own all partitions. If none remains, a new member must get them.
+        let keep_beating = |world: &mut World, left: &mut Vec<Client>| {
+            for _ in 0..6 {
+                world.pass(Duration::from_millis(4_000));
+                left.retain_mut(|client| client.beat(world).is_ok());
+            }
+        };
+        let mut left: Vec<Client> = clients.into_values().collect();
+        keep_beating(&mut world, &mut left);
+        if left.is_empty() {
+            left.push(Client::join(&mut world, lives + 1));
+            keep_beating(&mut world, &mut left);
         }
-        if !left.is_empty() {
-            let owned: usize = left.iter().map(|client| client.owned.len()).sum();
-            let all: usize = world.topics.iter().map(|(_, topic)| topic.partitions() as usize).sum();
-            prop_assert_eq!(owned, all);
-        }
+        let owned: usize = left.iter().map(|client| client.owned.len()).sum();
+        let all: usize = world.topics.iter().map(|(_, topic)| topic.partitions() as usize).sum();
+        prop_assert_eq!(owned, all);
     }
 }
 

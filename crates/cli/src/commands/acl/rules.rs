@@ -265,7 +265,9 @@ mod tests {
         let prefixed = RuleArgs { prefix: true, ..one.clone() };
         let bob = RuleArgs { allow: vec![Principal::user("bob")], ..one.clone() };
         for made in [&one, &prefixed, &bob] {
-            for acl in made.to_acls(Shortcuts::default()).unwrap() {
+            let acls = made.to_acls(Shortcuts::default()).unwrap();
+            assert_eq!(acls.len(), 2, "one ACL for each operation of {made:?}");
+            for acl in acls {
                 for asked in [&one, &prefixed, &bob] {
                     let filters = asked.to_filters(&[], PatternFilter::Literal);
                     let is_found = filters.iter().any(|filter| filter.matches(&acl));
