@@ -15,7 +15,7 @@ use tracing_subscriber::fmt::time::FormatTime;
 
 use crate::args::Args;
 use crate::regression::Regression;
-use crate::run::{Progress, RunConfig, report_of, run as simulate};
+use crate::run::{Outcome, Progress, RunConfig, report_of, run as simulate};
 use crate::shrink::{SYMPTOM, print_smallest_run};
 use crate::timeline;
 use crate::verdict::Verdict;
@@ -35,13 +35,16 @@ pub fn run(args: &Args) -> io::Result<Verdict> {
     let result = run_watched(seed, args.log.clone(), &progress, move |progress| simulate(&config, progress))?;
     let simulated = simulated_text(progress.simulated(), began.elapsed());
     let faults = task.schedule.chosen(task.only.as_ref()).count();
-    // A run without an acknowledged record proves nothing.
+    // A run without an acknowledged record proves nothing. Neither does a scenario that lacks a step. A regression has
+    // its marks to show that it has reached its target.
     let result = result.and_then(|outcome| {
         if outcome.report.acknowledged == 0 && !progress.is_beyond_model() {
-            Err("nothing was acknowledged".to_owned())
-        } else {
-            Ok(outcome)
+            return Err("nothing was acknowledged".to_owned());
         }
+        if args.replay.is_none() {
+            check_scenarios_are_complete(&task, &outcome)?;
+        }
+        Ok(outcome)
     });
     if let (Ok(outcome), Some(file)) = (&result, &args.history) {
         std::fs::write(file, &outcome.history)?;
@@ -82,6 +85,18 @@ pub fn run(args: &Args) -> io::Result<Verdict> {
         }
     }
     Ok(verdict)
+}
+
+/// Fails if a step of a scenario that `--faults` names was left out.
+fn check_scenarios_are_complete(task: &RunConfig, outcome: &Outcome) -> Result<(), String> {
+    let scenarios = task.plan.named_scenarios();
+    match outcome.left_out.iter().find(|(number, ..)| scenarios.contains(&task.schedule.0[*number])) {
+        None => Ok(()),
+        Some((number, fault, why)) => Err(format!(
+            "the scenario is incomplete, so it has not tested its rule: step \"{fault}\" of episode {number} was left \
+             out, because {why}. Change the scenario in tests/sim/faults/directed, or the workloads and other faults"
+        )),
+    }
 }
 
 /// Says which of `marks` this process has not reached, if there are any.

@@ -58,6 +58,8 @@ impl RunConfig {
 pub struct Outcome {
     pub history: String,
     pub report: Report,
+    /// The faults that were not injected, each with the number of its episode and the reason.
+    pub left_out: Vec<(usize, Fault, &'static str)>,
 }
 
 /// What others see of a run while it is under way, or after it has failed. Clones belong to the same run.
@@ -148,6 +150,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         .then(|| Restore::draw(&world, &nodes, &watch, &event_log, start..start + task.plan.lasts));
     let mut injector = FaultInjector::new(world.clone(), nodes.clone(), watch.clone());
     let mut agenda = schedule.agenda(task.only.as_ref());
+    let mut left_out = Vec::new();
     let mut is_over = false;
     let mut last_fault = start;
     let mut load_end = start + task.plan.lasts;
@@ -168,6 +171,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         while let Some((number, fault)) = agenda.next_due(now - start, || injector.stage(&world.swarm)) {
             if let Err(why) = injector.apply(&mut sim, &fault) {
                 event_log.add_at(now, format!("[{number}] left out, because {why}: {fault}"));
+                left_out.push((number, fault, why));
                 continue;
             }
             event_log.add_at(now, format!("[{number}] {fault}"));
@@ -208,7 +212,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
         }
     }
     if progress.is_beyond_model() {
-        return Outcome { history: history.to_json_lines(), report: report_of(progress) };
+        return Outcome { history: history.to_json_lines(), report: report_of(progress), left_out };
     }
     event_log.add_at(sim.elapsed(), "everything works again, and all records were read back");
     watch.borrow_mut().check_replicas(world.swarm.scrubs);
@@ -222,7 +226,7 @@ pub fn run(task: &RunConfig, progress: &Progress) -> Outcome {
     });
     let mut report = history.assert_keeps(expectations);
     report.suppressed.merge(&progress.suppressed.lock());
-    Outcome { history: history.to_json_lines(), report }
+    Outcome { history: history.to_json_lines(), report, left_out }
 }
 
 /// Waits until the recovered cluster has uploaded all records, and restores a new cluster.

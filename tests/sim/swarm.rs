@@ -56,7 +56,7 @@ pub struct Swarm {
     pub lasting: Option<NodeFault>,
     /// The scenario that the seed adds to `kinds` if the run is tiered.
     #[serde(skip)]
-    tier_scenario: Option<Kind>,
+    pub tier_scenario: Option<Kind>,
     /// Faults may exceed the fault model, as a second bad replica does. In other seeds such a fault is left out.
     pub is_reckless: bool,
     /// The number of brokers that the cluster starts with.

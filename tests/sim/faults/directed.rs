@@ -3,6 +3,8 @@
 //!
 //! The steps of a scenario are fixed. The seed decides which brokers it hits, and the exact times. Each broker leads
 //! some partition, so the broker that a scenario calls the leader does lead one.
+//!
+//! A run fails if it leaves out a step of a scenario that `--faults` names.
 
 mod bad_disk;
 mod brokers;

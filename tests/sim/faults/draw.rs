@@ -54,6 +54,14 @@ impl Plan {
         Schedule(episodes)
     }
 
+    /// Returns the episodes of the scenarios that `--faults` names. The tier scenario of a random seed is not among
+    /// them, because the seed's other faults may rule out its steps.
+    pub fn named_scenarios(&self) -> Vec<Episode> {
+        let is_named = |kind: &Kind| kind.is_directed() && Some(*kind) != self.swarm.tier_scenario;
+        let named: Vec<Kind> = self.swarm.kinds.iter().copied().filter(is_named).collect();
+        directed::draw(self, &named)
+    }
+
     fn draw_independent_actions(&self, kind: Kind) -> Vec<Episode> {
         if !self.swarm.has(kind) {
             return Vec::new();
