@@ -79,7 +79,7 @@ lint:
 # Build the API documentation, without warnings
 [group("source")]
 doc:
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --features highwater-tests/simulation --no-deps --locked
 
 # Build the book in docs/, and check the links of all pages
 [group("source")]
@@ -348,7 +348,7 @@ model histories="1000000":
 # Run a cluster of real processes under load and faults; the driver shares its build with the tests
 [group("before a release")]
 chaos minutes="10": release
-    cargo build --workspace --locked --bin highwater-chaos
+    cargo build --workspace --features highwater-tests/simulation --locked --bin highwater-chaos
     "{{ target }}/debug/highwater-chaos" --binary "{{ binary }}" --minutes {{ minutes }}
 
 # Check that real clients resume while one node stays faulty: `just progress paused cut-nodes`; skipped without root

@@ -1,6 +1,6 @@
 # Two ways to the same image, a few files on an empty base:
 #   docker build -f deploy/Dockerfile -t highwater .                        # from source, with Docker and BuildKit
-#   cargo build --release -p highwater-cli && deploy/image-root.sh target/release/highwater target/image \
+#   cargo build --release && deploy/image-root.sh target/release/highwater target/image \
 #     && docker build -f deploy/Dockerfile -t highwater --target prebuilt target/image    # from a binary, offline
 # The binary in the image is stripped. This writes its symbols to target/highwater.debug, as image-root.sh does above:
 #   docker build -f deploy/Dockerfile --target symbols --output target .

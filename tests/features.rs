@@ -1,4 +1,4 @@
-//! Checks that all development builds share their dependencies, and that the production build has no features of tests.
+//! Checks that all builds of tests share their dependencies, and that no build of the server has features of tests.
 //! `crates/workspace-hack` explains how.
 
 use std::collections::BTreeSet;
@@ -18,11 +18,12 @@ fn packages(arguments: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_quick_start_and_the_tests_of_each_crate_use_the_features_of_the_whole_workspace() {
+fn the_tests_of_each_crate_use_the_features_of_the_whole_workspace() {
     let workspace = packages(&["--workspace"]);
     let members = packages(&["--workspace", "--depth", "0"]);
     let tests = members.iter().filter_map(|member| Some(["--package", member.split_once(' ')?.0]));
-    for arguments in tests.chain([["--edges", "no-dev"]]) {
+    // `workspace-hack` has no tests.
+    for arguments in tests.filter(|[_, name]| *name != "highwater-workspace-hack") {
         let differing = &packages(&arguments) - &workspace;
         assert!(
             differing.is_empty(),
@@ -32,10 +33,32 @@ fn the_quick_start_and_the_tests_of_each_crate_use_the_features_of_the_whole_wor
     }
 }
 
+/// Returns the packages that `cargo build` compiles for these arguments, with their features.
+fn built_packages(arguments: &[&str]) -> BTreeSet<String> {
+    packages(&[arguments, &["--edges", "no-dev"]].concat())
+}
+
 #[test]
-fn the_production_build_has_no_test_utilities() {
-    let production = packages(&["--package", "highwater-cli", "--edges", "no-dev"]);
-    let tokio = production.iter().find(|package| package.starts_with("tokio ")).expect("the binary uses tokio");
+fn each_usual_build_of_the_server_has_the_features_of_production() {
+    let production = built_packages(&["--package", "highwater-cli"]);
+    let at_the_root: &[&str] = &[];
+    // `cargo install --path crates/cli` selects its package in this way.
+    let installed = &["--manifest-path", "crates/cli/Cargo.toml"];
+    // The generator's prost-build gives regex more Unicode tables, which is harmless.
+    let workspace = &["--workspace", "--exclude", "highwater-proto-generator"];
+    for arguments in [at_the_root, installed, workspace] {
+        let differing = &production - &built_packages(arguments);
+        assert!(
+            differing.is_empty(),
+            "with {arguments:?}, these have other features than in production: {differing:#?}"
+        );
+    }
+}
+
+#[test]
+fn only_tests_have_the_test_utilities_of_tokio() {
+    let built = built_packages(&["--workspace"]);
+    let tokio = built.iter().find(|package| package.starts_with("tokio ")).expect("the server uses tokio");
     assert!(!tokio.contains("test-util"), "{tokio}");
 }
 

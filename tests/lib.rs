@@ -1,6 +1,8 @@
 //! The network of `highwater-sim`, and the format of its results. The package's other code is in that program and in
 //! its test programs.
 
+#![cfg(feature = "simulation")]
+
 // Gives the simulator the same features of the dependencies as the tests.
 use highwater_workspace_hack as _;
 

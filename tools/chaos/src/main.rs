@@ -259,10 +259,7 @@ impl Chaos {
         } else {
             Err(Failure(
                 2,
-                format!(
-                    "there is no {}: build it (cargo build --release -p highwater-cli), or name it with --binary",
-                    binary.display()
-                ),
+                format!("there is no {}: build it (cargo build --release), or name it with --binary", binary.display()),
             ))
         }
     }
