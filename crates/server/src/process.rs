@@ -36,7 +36,7 @@ use crate::node::{Node, NodeFailure, NodeSetup};
 use crate::readiness::Readiness;
 use crate::server_tls::server_tls;
 use crate::token_keys::token_verifier;
-use crate::watchdog::{ARE_POLLS_COUNTED, RuntimeHealth, Workers, build_watched_runtime, watch_runtimes};
+use crate::watchdog::{RuntimeHealth, Workers, build_watched_runtime, watch_runtimes};
 use crate::web_console::{BoundConsole, RunningConsole};
 
 /// Timeout for an orderly shutdown. The tests in `tests/deploy` and `tests/kubernetes` read this line.
@@ -72,9 +72,8 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
     let controller =
         config.node.roles.controller().then(|| new_runtime("controller", CONTROLLER_THREADS)).transpose()?;
     let (controller, controller_workers) = controller.unzip();
-    // Without the watchdog's counts, nothing would stop the heartbeats of a broker whose workers are blocked.
-    let has_session = config.node.roles.broker() && ARE_POLLS_COUNTED;
-    let session = has_session.then(|| new_runtime("heartbeats", 1)).transpose()?.map(|(runtime, _)| runtime);
+    let session = config.node.roles.broker().then(|| new_runtime("heartbeats", 1)).transpose()?;
+    let session = session.map(|(runtime, _)| runtime);
     let outcome = Builder::new_current_thread().enable_all().build().map_err(cant_start)?.block_on(async {
         let mut end = EndSignal::new()?;
         let health = RuntimeHealth::default();

@@ -3,11 +3,13 @@
 //! Each worker is watched by itself. A heartbeat task would miss a stuck worker for as long as another one runs it.
 //!
 //! **Invariant**: a worker that is slow does not count as blocked, because an overload would then fence all brokers.
-//! tokio's own counters can't show that: a busy worker publishes them only after 61 tasks, which is 3 s if each takes
-//! 50 ms. So each poll is counted here. Each file call counts too, because one poll may write to many partitions.
+//! tokio's counters alone can't show that: a busy worker publishes them only after a batch of 61 tasks, which is 3 s if
+//! each takes 50 ms. So a worker counts as blocked early only if it waits: it stays in one file call, or uses no CPU
+//! time. A worker that computes gets the time for a whole batch of slow tasks.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,15 +18,16 @@ use tokio::runtime::{Builder, Runtime, RuntimeMetrics};
 use tracing::{error, info, warn};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A worker is stuck after so many checks within one poll. Checks are counted instead of time, so that a pause of the
+/// A worker is stuck after so many checks within one wait. Checks are counted instead of time, so that a pause of the
 /// whole process does not count.
 const STUCK_AFTER_CHECKS: u32 = 30;
-/// A worker of the broker is blocked after so many checks within one poll and without a new file call. That is the
-/// default session timeout, after which a broker with only this worker is fenced.
+/// A worker of the broker is blocked after so many checks within one wait. That is the default session timeout, after
+/// which a broker with only this worker is fenced.
 const BLOCKED_AFTER_CHECKS: u32 = 3;
-/// Polls can be counted only with `--cfg tokio_unstable`, which `.cargo/config.toml` sets. In a build without it, no
-/// worker counts as blocked.
-pub const ARE_POLLS_COUNTED: bool = cfg!(tokio_unstable);
+/// The number of tasks after which a busy worker publishes tokio's counters. This is tokio's default.
+const BATCH_TASKS: u32 = 61;
+/// A worker is stuck after so many checks within one batch. It is also blocked if it makes no file call in that time.
+const BATCH_CHECKS_MAX: u32 = BATCH_TASKS * BLOCKED_AFTER_CHECKS;
 
 /// The findings of the watchdog. Clones share them.
 #[derive(Clone, Default)]
@@ -69,89 +72,111 @@ impl RuntimeHealth {
     }
 }
 
-/// The counters of one worker. They have a cache line of their own, so that workers do not slow each other down.
-#[derive(Default)]
-#[repr(align(128))]
-struct WorkerCounters {
-    polls: AtomicU64,
-    file_calls: OnceLock<FileCalls>,
+/// The thread of one worker.
+struct WorkerThread {
+    file_calls: FileCalls,
+    /// The kernel's statistics of the thread. Only Linux has them.
+    schedstat: Option<PathBuf>,
+}
+
+impl WorkerThread {
+    fn current() -> Self {
+        let schedstat = std::fs::canonicalize("/proc/thread-self/schedstat").ok();
+        Self { file_calls: FileCalls::of_this_thread(), schedstat }
+    }
+
+    /// Returns the CPU time that the thread has used, if it is known. Some kernels report 0 instead of counting it.
+    fn cpu_nanos(&self) -> Option<u64> {
+        let schedstat = std::fs::read_to_string(self.schedstat.as_ref()?).ok()?;
+        schedstat.split(' ').next()?.parse::<u64>().ok().filter(|&nanos| nanos > 0)
+    }
 }
 
 /// The counters of one worker at a check.
 #[derive(Clone, Copy, Default)]
 struct WorkerSample {
+    /// Odd while the worker is parked.
     parks_and_unparks: u64,
     busy: Duration,
-    polls: u64,
+    /// Odd while the worker is in a file call.
     file_calls: u64,
+    cpu_nanos: Option<u64>,
 }
 
 /// The progress of one worker.
 #[derive(Clone, Default)]
 struct WorkerProgress {
     last: WorkerSample,
-    checks_in_poll: u32,
-    /// The checks in the current poll since its last file call began.
-    checks_in_call: u32,
+    checks_in_batch: u32,
+    /// The checks in the current batch since a file call last began or ended.
+    checks_since_call: u32,
+    /// The checks during which the worker has stayed in one file call, or has used no CPU time.
+    checks_in_wait: u32,
 }
 
 impl WorkerProgress {
     fn check(&mut self, now: WorkerSample) {
         let last = std::mem::replace(&mut self.last, now);
         let is_parked = now.parks_and_unparks % 2 == 1;
-        let is_same_poll = !is_parked
-            && (now.parks_and_unparks, now.busy, now.polls) == (last.parks_and_unparks, last.busy, last.polls);
-        let is_same_call = is_same_poll && now.file_calls == last.file_calls;
-        self.checks_in_poll = if is_same_poll { self.checks_in_poll + 1 } else { 0 };
-        self.checks_in_call = if is_same_call { self.checks_in_call + 1 } else { 0 };
+        let is_same_batch = !is_parked && (now.parks_and_unparks, now.busy) == (last.parks_and_unparks, last.busy);
+        let has_no_new_call = is_same_batch && now.file_calls == last.file_calls;
+        let is_in_call = now.file_calls % 2 == 1;
+        let is_asleep = now.cpu_nanos.is_some() && now.cpu_nanos == last.cpu_nanos;
+        let is_same_wait = has_no_new_call && (is_in_call || is_asleep);
+        self.checks_in_batch = if is_same_batch { self.checks_in_batch + 1 } else { 0 };
+        self.checks_since_call = if has_no_new_call { self.checks_since_call + 1 } else { 0 };
+        self.checks_in_wait = if is_same_wait { self.checks_in_wait + 1 } else { 0 };
     }
 
     fn is_blocked(&self) -> bool {
-        self.checks_in_call >= BLOCKED_AFTER_CHECKS
+        self.checks_in_wait >= BLOCKED_AFTER_CHECKS || self.checks_since_call >= BATCH_CHECKS_MAX
     }
 
     fn is_stuck(&self) -> bool {
-        self.checks_in_poll >= STUCK_AFTER_CHECKS
+        self.checks_in_wait >= STUCK_AFTER_CHECKS || self.checks_in_batch >= BATCH_CHECKS_MAX
     }
 }
 
 /// The workers of one runtime.
 pub struct Workers {
     runtime: RuntimeMetrics,
-    counters: Arc<[WorkerCounters]>,
+    threads: Arc<[OnceLock<WorkerThread>]>,
     progress: Vec<WorkerProgress>,
 }
 
 impl Workers {
     /// Checks each worker, and returns their progress.
     fn check(&mut self) -> &[WorkerProgress] {
-        for (index, (progress, counters)) in self.progress.iter_mut().zip(&*self.counters).enumerate() {
+        for (index, (progress, thread)) in self.progress.iter_mut().zip(&*self.threads).enumerate() {
+            let thread = thread.get().expect("each worker has registered its thread");
             progress.check(WorkerSample {
                 parks_and_unparks: self.runtime.worker_park_unpark_count(index),
                 busy: self.runtime.worker_total_busy_duration(index),
-                polls: counters.polls.load(Ordering::Relaxed),
-                file_calls: counters.file_calls.get().map_or(0, FileCalls::count),
+                file_calls: thread.file_calls.count(),
+                cpu_nanos: thread.cpu_nanos(),
             });
         }
         &self.progress
     }
 }
 
-/// Builds a runtime with `threads` workers that [`watch_runtimes`] can watch.
-pub fn build_watched_runtime(builder: &mut Builder, threads: usize) -> io::Result<(Runtime, Workers)> {
-    let counters: Arc<[WorkerCounters]> = (0..threads).map(|_| WorkerCounters::default()).collect();
-    #[cfg(tokio_unstable)]
-    {
-        let counters = Arc::clone(&counters);
-        builder.on_before_task_poll(move |_| {
-            let Some(worker) = tokio::runtime::worker_index().and_then(|index| counters.get(index)) else { return };
-            worker.file_calls.get_or_init(FileCalls::of_this_thread);
-            // Only this worker writes the counter, so the increment need not be atomic.
-            worker.polls.store(worker.polls.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-        });
+/// Builds a runtime with `workers` threads that [`watch_runtimes`] can watch. Its tasks must not call `block_in_place`,
+/// which moves a worker to another thread.
+pub fn build_watched_runtime(builder: &mut Builder, workers: usize) -> io::Result<(Runtime, Workers)> {
+    let threads: Arc<[OnceLock<WorkerThread>]> = (0..workers).map(|_| OnceLock::new()).collect();
+    let registered = Arc::clone(&threads);
+    // In `on_thread_start`, a thread does not know yet which worker it will be.
+    builder.on_thread_park(move || {
+        if let Some(index) = tokio::runtime::worker_index() {
+            registered[index].get_or_init(WorkerThread::current);
+        }
+    });
+    let runtime = builder.worker_threads(workers).event_interval(BATCH_TASKS).build()?;
+    // The runtime has no tasks yet, so each worker parks at once.
+    for thread in &*threads {
+        thread.wait();
     }
-    let runtime = builder.worker_threads(threads).build()?;
-    let workers = Workers { runtime: runtime.metrics(), counters, progress: vec![WorkerProgress::default(); threads] };
+    let workers = Workers { runtime: runtime.metrics(), threads, progress: vec![WorkerProgress::default(); workers] };
     Ok((runtime, workers))
 }
 
@@ -160,7 +185,7 @@ pub async fn watch_runtimes(mut broker: Workers, mut controller: Option<Workers>
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let of_broker = broker.check();
-        health.report_blocked(ARE_POLLS_COUNTED && of_broker.iter().any(WorkerProgress::is_blocked));
+        health.report_blocked(of_broker.iter().any(WorkerProgress::is_blocked));
         let all = of_broker.iter().chain(controller.iter_mut().flat_map(Workers::check));
         health.report(all.filter(|worker| worker.is_stuck()).count());
     }
@@ -180,11 +205,28 @@ mod tests {
     fn neither_an_idle_worker_nor_one_that_never_parks_is_stuck() {
         let mut idle = WorkerProgress::default();
         let mut busy = WorkerProgress::default();
-        for check in 0..2 * STUCK_AFTER_CHECKS {
+        for check in 0..2 * BATCH_CHECKS_MAX {
             idle.check(WorkerSample { parks_and_unparks: 1, ..WorkerSample::default() });
             busy.check(WorkerSample { parks_and_unparks: 2, busy: CHECK_INTERVAL * check, ..WorkerSample::default() });
-            assert_eq!((idle.checks_in_poll, busy.checks_in_poll), (0, 0));
+            assert_eq!((idle.checks_in_batch, busy.checks_in_batch), (0, 0));
         }
+    }
+
+    #[test]
+    fn only_a_worker_that_waits_is_blocked_early() {
+        let checks_until_blocked = |file_calls: u64, cpu_nanos: fn(u64) -> Option<u64>| {
+            let mut worker = WorkerProgress::default();
+            (0..=BATCH_CHECKS_MAX).find(|&check| {
+                let cpu_nanos = cpu_nanos(u64::from(check));
+                worker.check(WorkerSample { parks_and_unparks: 2, busy: Duration::ZERO, file_calls, cpu_nanos });
+                worker.is_blocked()
+            })
+        };
+        assert_eq!(checks_until_blocked(1, Some), Some(BLOCKED_AFTER_CHECKS), "one file call that uses CPU time");
+        assert_eq!(checks_until_blocked(1, |_| None), Some(BLOCKED_AFTER_CHECKS), "one file call");
+        assert_eq!(checks_until_blocked(2, |_| Some(1)), Some(BLOCKED_AFTER_CHECKS), "asleep");
+        assert_eq!(checks_until_blocked(2, Some), Some(BATCH_CHECKS_MAX), "computing");
+        assert_eq!(checks_until_blocked(2, |_| None), Some(BATCH_CHECKS_MAX), "the CPU time is unknown");
     }
 
     /// Runs a task that calls `step` before each check of its only worker. Returns whether any check finds the worker
@@ -201,7 +243,7 @@ mod tests {
             }
         });
         let mut found = (false, false);
-        for _ in 0..=STUCK_AFTER_CHECKS {
+        for _ in 0..=BATCH_CHECKS_MAX {
             paused.recv().unwrap();
             let worker = &workers.check()[0];
             found = (found.0 || worker.is_blocked(), found.1 || worker.is_stuck());
@@ -211,7 +253,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
     fn a_worker_with_many_slow_polls_is_not_blocked() {
         // Unlike `tokio::task::yield_now`, this does not make the worker park.
         let end_poll = || {
@@ -229,7 +270,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
     fn a_poll_with_many_slow_writes_is_not_blocked_but_stuck_in_the_end() {
         let directory = tempfile::tempdir().unwrap();
         let file = RealDisk::new().open(&directory.path().join("file"), OpenMode::Create).unwrap();
@@ -241,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    #[cfg_attr(not(tokio_unstable), ignore = "RUSTFLAGS is set without --cfg tokio_unstable")]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs the CPU time of a thread")]
     async fn one_blocked_worker_of_two_is_reported_until_it_continues() {
         let (watched, workers) = build_watched_runtime(&mut Builder::new_multi_thread(), 2).unwrap();
         let ((block, blocked), (release, released)) = (channel(), channel());

@@ -12,7 +12,8 @@ thread_local! {
 #[repr(align(128))]
 struct Counter(AtomicU64);
 
-/// The number of times that one thread has begun to open, read or write a file of a [`RealDisk`](super::RealDisk).
+/// The number of times that one thread has begun or finished to open, read or write a file of a
+/// [`RealDisk`](super::RealDisk). The number is odd while the thread is in such a call.
 #[derive(Clone)]
 pub struct FileCalls(Arc<Counter>);
 
@@ -27,9 +28,38 @@ impl FileCalls {
     }
 }
 
-/// Counts a call of this thread.
-pub(super) fn count_file_call() {
+/// A file call of this thread, which ends when this value is dropped. Calls must not be nested.
+pub(super) struct FileCall(());
+
+impl FileCall {
+    pub(super) fn begin() -> Self {
+        increment();
+        Self(())
+    }
+}
+
+impl Drop for FileCall {
+    fn drop(&mut self) {
+        increment();
+    }
+}
+
+fn increment() {
     // Only this thread writes the counter, so the increment need not be atomic. A thread that is exiting has no
     // counter.
     let _ = OF_THIS_THREAD.try_with(|calls| calls.0.0.store(calls.count() + 1, Ordering::Relaxed));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_count_is_odd_during_a_call() {
+        let calls = FileCalls::of_this_thread();
+        let call = FileCall::begin();
+        assert_eq!(calls.count() % 2, 1);
+        drop(call);
+        assert_eq!(calls.count() % 2, 0);
+    }
 }

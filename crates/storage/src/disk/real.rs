@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use highwater_types::TimestampMs;
 use rustix::fs::{FlockOperation, StatVfs, Timespec, Timestamps};
 
-use super::file_calls::count_file_call;
+use super::file_calls::FileCall;
 use super::platform::{NATIVE, Platform, Portable};
 use super::read_ahead::{Announced, READ_AHEAD_BYTES, ReadAhead};
 use super::removal::FileRemover;
@@ -118,7 +118,7 @@ fn sync_dir(path: &Path) -> io::Result<()> {
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        count_file_call();
+        let _call = FileCall::begin();
         let mut options = OpenOptions::new();
         options.read(true);
         match mode {
@@ -281,14 +281,14 @@ impl RealFile {
 
 impl DiskFile for RealFile {
     fn write_at(&self, offset: u64, bufs: &[IoSlice<'_>]) -> io::Result<()> {
-        count_file_call();
+        let _call = FileCall::begin();
         let written = self.write_all_at(offset, bufs);
         self.threads.read_ahead.forget_from(self.id, offset);
         written
     }
 
     fn read_at(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        count_file_call();
+        let _call = FileCall::begin();
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
             let at = offset + bytes.len() as u64;
