@@ -1,5 +1,5 @@
 //! Checks that all builds of tests share their dependencies, and that no build of the server has features of tests.
-//! `crates/workspace-hack` explains how.
+//! `tools/workspace-hack` explains how.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -28,7 +28,7 @@ fn the_tests_of_each_crate_use_the_features_of_the_whole_workspace() {
         assert!(
             differing.is_empty(),
             "with {arguments:?}, these have other features than with --workspace; enable the missing ones in \
-             crates/workspace-hack/Cargo.toml: {differing:#?}"
+             tools/workspace-hack/Cargo.toml: {differing:#?}"
         );
     }
 }
@@ -62,7 +62,7 @@ fn only_tests_have_the_test_utilities_of_tokio() {
     assert!(!tokio.contains("test-util"), "{tokio}");
 }
 
-/// Tests can't show this otherwise: `crates/workspace-hack` turns the backend on for them.
+/// Tests can't show this otherwise: `tools/workspace-hack` turns the backend on for them.
 #[test]
 fn each_crate_that_is_built_alone_has_a_backend_for_its_cryptography() {
     for member in packages(&["--workspace", "--depth", "0"]) {
