@@ -261,7 +261,7 @@ macos:
 # Package the client and the crates that it needs, and build each from its archive
 [group("before a release")]
 package:
-    cargo package --locked --package=highwater-{types,security,views,record,proto,env,tls,client}
+    cargo package --locked --package=highwater-{types,security,views,record,proto,env,limits,tls,client}
 
 # Run `docker compose up` from source, and again after changes; needs root, Docker, debootstrap and micromamba
 [group("before a release")]

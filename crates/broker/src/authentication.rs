@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_diagnostics::ClientErrorKind;
-use highwater_env::FairLimiter;
 use highwater_env::{Entropy, Env, Peer, WallClock};
+use highwater_limits::FairLimiter;
 use highwater_metadata::Access;
 use highwater_security::{Principal, PrincipalRules, ScramClientFirst, ScramCredential, ScramMechanism, ScramServer};
 use highwater_settings::{SecurityProtocol, SecuritySettings};

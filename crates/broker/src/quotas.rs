@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use highwater_diagnostics::ClientErrorKind;
-use highwater_env::{FairSlots, Slot};
+use highwater_limits::{FairSlots, Slot};
 use highwater_metadata::ClientQuotas;
 use highwater_replica::Clock;
 use highwater_security::{

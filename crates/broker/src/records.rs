@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use highwater_env::FairLimiter;
+use highwater_limits::FairLimiter;
 use highwater_replica::partition::{Partition, PartitionError};
 use highwater_replica::{Partitions, Tracer};
 use highwater_security::{Operation, ShareOwner};

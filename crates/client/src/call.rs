@@ -4,7 +4,8 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use highwater_env::{Backoff, TlsRejection};
+use highwater_env::TlsRejection;
+use highwater_limits::Backoff;
 use highwater_proto::{MESSAGE_SIZE_MAX, v1};
 use highwater_types::{BrokerId, ErrorCode, Outcome, PartitionId};
 use tokio::time::{Instant, sleep, timeout_at};

@@ -6,7 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::{ByteShare, Env};
+use highwater_env::Env;
+use highwater_limits::ByteShare;
 use highwater_security::{Authorizer, ClientIdentity, Relay, ShareOwner};
 use highwater_types::{BrokerId, HostPort, PartitionId, TopicName};
 use tokio::runtime::Handle;

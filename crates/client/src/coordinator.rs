@@ -1,7 +1,7 @@
 //! Calls to the coordinator of a group or of a transactional id. Any broker can say who that is. The client remembers
 //! the coordinator, and looks for it again when it has moved.
 
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_proto::{PartitionKey as _, error_from_status, topic_id_bytes, v1};
 use highwater_types::{
     BrokerId, ErrorCode, IsolationLevel, LeaderEpoch, Offset, OffsetAt, PartitionId, TimestampMs, TopicPartition,

@@ -8,7 +8,7 @@
 //! user do not stop its small ones. Only a worker keeps each response, so its fetches in flight can exceed the share.
 
 use bytes::Bytes;
-use highwater_env::{ByteShare, Charge};
+use highwater_limits::{ByteShare, Charge};
 use highwater_record::{Batch, BatchError, Compression, Records};
 use highwater_security::ShareOwner;
 

@@ -16,7 +16,8 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HOST, Head
 use axum::http::request::Parts;
 use axum::http::{Method, Uri};
 use axum::response::{IntoResponse, Response};
-use highwater_env::{BoxedIo, FairLimiter, FairSlots, Listener, Peer, serve_newest};
+use highwater_env::{BoxedIo, Listener, Peer};
+use highwater_limits::{FairLimiter, FairSlots, serve_newest};
 use highwater_security::ShareOwner;
 use hyper::body::Incoming;
 use hyper::service::service_fn;

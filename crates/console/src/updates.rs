@@ -10,7 +10,7 @@ use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt as _, stream};
-use highwater_env::Slot;
+use highwater_limits::Slot;
 use highwater_security::ShareOwner;
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
-use highwater_env::{BoxedIo, ClientProtocol, FIRST_BYTES, Listener, LogLimiter, incoming, reject_http1};
+use highwater_env::{BoxedIo, ClientProtocol, FIRST_BYTES, Listener, incoming, reject_http1};
+use highwater_limits::LogLimiter;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 

@@ -6,41 +6,27 @@
 //! **Invariant**: outside of this crate, only the binary, the tests and `testkit` use `tokio::net`, sockets of
 //! `std::net`, `SystemTime` or a random number generator.
 
-mod backoff;
 mod clock;
 mod entropy;
-mod fair_bytes;
-mod fair_limiter;
-mod fair_slots;
 mod first_bytes;
 mod forward_writes;
 mod frame_scanner;
-mod log_limiter;
 mod loopback_only;
 mod net;
-mod newest_connections;
-mod pacer;
 mod ping_watch;
 mod queued_listener;
 mod skew;
 mod tls_rejection;
 
-pub use backoff::Backoff;
 pub use clock::{SystemClock, WallClock};
 pub use entropy::{Entropy, OsEntropy, SeededEntropy};
-pub use fair_bytes::{ByteShare, Charge, FairBytes};
-pub use fair_limiter::{FairLimiter, FairPermit};
-pub use fair_slots::{FairSlots, Slot};
 pub use first_bytes::{ClientProtocol, FIRST_BYTES, reject_http1};
 pub use frame_scanner::{FrameHeader, FrameScanner};
-pub use log_limiter::{KeyedLogLimiter, LogLimiter};
 pub use loopback_only::for_secrets;
 pub use net::{
     BoxedIo, CertificateNames, Io, Listener, ListenerRole, NODE_AGENT, Net, Peer, TcpNet, channel, foreign_channel,
     incoming, node_channel, watched_channel,
 };
-pub use newest_connections::serve_newest;
-pub use pacer::Pacer;
 pub use ping_watch::{LastArrival, PING_TIMEOUT_OFF, PingWatch};
 pub use queued_listener::QueuedListener;
 pub use skew::{CLOCK_SKEW_MAX, Skew, SkewWatch};

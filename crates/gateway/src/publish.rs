@@ -1,7 +1,7 @@
 //! The calls `Publish` and `PublishStream`: hand records to producers, and report what became of each.
 
 use highwater_client::{Delivery, ErrorCode, Operation, PartitionId, ProduceError, RecordMetadata, TopicRef};
-use highwater_env::Charge;
+use highwater_limits::Charge;
 use highwater_proto::v1;
 use highwater_security::ShareOwner;
 use prost::Message as _;

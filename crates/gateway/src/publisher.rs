@@ -34,7 +34,7 @@ use highwater_client::{
     Acks, Client, ErrorCode, GroupMetadata, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, ProduceError,
     ProducerConfig, TopicId, TopicRef, TransactionError, TransactionalConfig, TransactionalProducer,
 };
-use highwater_env::{FairSlots, Slot};
+use highwater_limits::{FairSlots, Slot};
 use highwater_proto::v1;
 use highwater_security::{Relay, ShareOwner};
 use highwater_types::{MemberEpoch, PUBLISHER_PREFIX};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use highwater_env::{FairSlots, Slot};
+use highwater_limits::{FairSlots, Slot};
 use highwater_proto::v1;
 use highwater_security::ShareOwner;
 use highwater_types::ErrorCode;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::ByteShare;
+use highwater_limits::ByteShare;
 use highwater_proto::v1;
 use highwater_proto::v1::records_server::Records;
 use highwater_security::{Operation, QuotaKey, ShareOwner};

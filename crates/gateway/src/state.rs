@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use highwater_client::{Acks, Client, ErrorCode, Producer, ProducerConfig, TopicId};
-use highwater_env::{Env, FairBytes, FairSlots, LogLimiter, Slot};
+use highwater_env::Env;
+use highwater_limits::{FairBytes, FairSlots, LogLimiter, Slot};
 use highwater_proto::v1;
 use highwater_security::{ClientIdentity, Relay, ShareOwner};
 use tokio::sync::OnceCell;

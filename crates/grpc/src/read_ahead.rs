@@ -11,7 +11,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use highwater_env::{ByteShare, FrameScanner, PingWatch, forward_writes};
+use highwater_env::{FrameScanner, PingWatch, forward_writes};
+use highwater_limits::ByteShare;
 use highwater_security::ShareOwner;
 use highwater_transport::{ConnectionInfo, GuardedIo, StreamReader};
 use http_body::Frame;
@@ -202,7 +203,7 @@ mod tests {
 
     fn budgets() -> Arc<ClientBudgets> {
         let mut budgets = ClientBudgets::new(&Limits::default());
-        Arc::get_mut(&mut budgets).unwrap().unread = highwater_env::FairBytes::new(4096 * KIB);
+        Arc::get_mut(&mut budgets).unwrap().unread = highwater_limits::FairBytes::new(4096 * KIB);
         budgets
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use highwater_broker::BrokerApi;
 use highwater_broker::controller_link::Isolation;
-use highwater_env::LogLimiter;
+use highwater_limits::LogLimiter;
 use highwater_metadata::{BrokerState, ClusterImage};
 use highwater_settings::KafkaSettings;
 use highwater_transport::GuardedIo;

@@ -10,7 +10,7 @@ use highwater_broker::coordinator::Coordinators;
 use highwater_broker::requests::Caller;
 use highwater_broker::{AdminChange, BrokerApi, Mirrors, MirrorsLink};
 use highwater_diagnostics::{MirrorReport, MirroredPartition, Omission};
-use highwater_env::Pacer;
+use highwater_limits::Pacer;
 use highwater_metadata::{ClusterImage, Mirror, MirrorUpdate, NodeCommand};
 use highwater_replica::Tasks;
 use highwater_types::{

@@ -4,7 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::{BoxedIo, LogLimiter};
+use highwater_env::BoxedIo;
+use highwater_limits::LogLimiter;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, ServerConfig};
 use tokio::io::{AsyncWriteExt as _, copy, sink};

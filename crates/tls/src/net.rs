@@ -5,7 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use highwater_env::{BoxedIo, Listener, ListenerRole, LogLimiter, Net};
+use highwater_env::{BoxedIo, Listener, ListenerRole, Net};
+use highwater_limits::LogLimiter;
 use highwater_types::{CertificateValidity, TlsStatus};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;

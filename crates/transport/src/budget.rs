@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use highwater_env::{ByteShare, Charge, FairBytes};
+use highwater_limits::{ByteShare, Charge, FairBytes};
 use highwater_security::ShareOwner;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

@@ -31,7 +31,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use highwater_env::{BoxedIo, FIRST_BYTES, FairSlots, Listener, LogLimiter, Peer, Slot, incoming};
+use highwater_env::{BoxedIo, FIRST_BYTES, Listener, Peer, incoming};
+use highwater_limits::{FairSlots, LogLimiter, Slot};
 use highwater_metadata::NODES_LISTENER;
 use highwater_security::Principal;
 use highwater_settings::Limits;

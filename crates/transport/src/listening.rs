@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
-use highwater_env::{ClientProtocol, Listener, LogLimiter, reject_http1};
+use highwater_env::{ClientProtocol, Listener, reject_http1};
+use highwater_limits::LogLimiter;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

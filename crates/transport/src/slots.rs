@@ -20,7 +20,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
-use highwater_env::LogLimiter;
+use highwater_limits::LogLimiter;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use highwater_env::LogLimiter;
+use highwater_limits::LogLimiter;
 use highwater_metadata::{CallOrigin, ClusterImage, Command, CommandResponse, NodeCommand};
 use highwater_proto::internal::controller_client::ControllerClient;
 use highwater_proto::internal::{

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use highwater_coordination::group::{self, GroupConfig, GroupShard};
 use highwater_coordination::transaction::{Action, TransactionConfig, TransactionShard};
-use highwater_env::LogLimiter;
+use highwater_limits::LogLimiter;
 use highwater_metadata::AdminCommand;
 use highwater_replica::partition::{TransactionEnd, partition_error};
 use highwater_replica::{Clock, Partitions, Tasks};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use highwater_coordination::share::{DeadLetter, DeadReason};
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_metadata::{ClusterImage, TopicState};
 use highwater_record::{Batch, BatchBuilder, BatchError, Compression, Record};
 use highwater_replica::partition::PartitionError;

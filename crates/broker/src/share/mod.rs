@@ -28,7 +28,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use highwater_env::{Entropy, FairSlots, LogLimiter, Slot};
+use highwater_env::Entropy;
+use highwater_limits::{FairSlots, LogLimiter, Slot};
 use highwater_replica::partition::{PartitionError, partition_error};
 use highwater_replica::{Clock, Partitions, Tasks};
 use highwater_security::{Operation, ShareOwner};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use highwater_coordination::group::OpenSharePartition;
 use highwater_coordination::share::{Save, SessionEnd, SharePartition};
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_replica::partition::{ChangedPartitions, Partition, PartitionChange, PartitionError, Subscription};
 use highwater_types::share::ShareStart;
 use highwater_types::{ErrorCode, Offset, OffsetAt, RequestError, TimestampMs};

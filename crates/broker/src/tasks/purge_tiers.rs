@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use highwater_env::LogLimiter;
+use highwater_limits::LogLimiter;
 use highwater_metadata::{NodeCommand, Purge};
 use highwater_replica::{Clock, Tiering, every};
 use highwater_tier::Directory;

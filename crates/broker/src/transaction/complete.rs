@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use highwater_coordination::transaction::{Action, Request, TransactionShard};
-use highwater_env::{Backoff, Entropy};
+use highwater_env::Entropy;
+use highwater_limits::Backoff;
 use highwater_types::{PartitionId, TopicPartition, TransactionalId};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

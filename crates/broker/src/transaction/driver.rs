@@ -21,7 +21,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use highwater_coordination::ProducerIdentity;
-use highwater_env::{Backoff, Entropy};
+use highwater_env::Entropy;
+use highwater_limits::Backoff;
 use highwater_metadata::ClusterImage;
 use highwater_proto::internal::transaction_markers_client::TransactionMarkersClient;
 use highwater_proto::internal::{MarkerPartition, TransactionMarker, WriteMarkersRequest};

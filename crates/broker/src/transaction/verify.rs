@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_coordination::partition_for_id;
-use highwater_env::{Backoff, Entropy};
+use highwater_env::Entropy;
+use highwater_limits::Backoff;
 use highwater_proto::v1::coordinator_client::CoordinatorClient;
 use highwater_proto::{request_error, topic_id_bytes, v1};
 use highwater_replica::Partitions;

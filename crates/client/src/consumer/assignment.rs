@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use highwater_env::{Backoff, Entropy};
+use highwater_env::Entropy;
+use highwater_limits::Backoff;
 use highwater_types::{BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_record::{Batch, BatchError, BatchHeader, HEADER_LEN};
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, TopicName, TopicPartition};
 use tokio::time::Instant;

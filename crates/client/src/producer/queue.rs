@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_types::{BrokerId, LeaderEpoch, PartitionId, TimestampMs};
 use tokio::time::Instant;
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use highwater_env::{Backoff, Entropy};
+use highwater_env::Entropy;
+use highwater_limits::Backoff;
 use highwater_record::{HEADER_LEN, partition_for_key};
 use highwater_types::PartitionId;
 

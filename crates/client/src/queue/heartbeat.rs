@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_proto::v1;
 use highwater_types::{ErrorCode, MemberEpoch};
 use tokio::sync::watch;

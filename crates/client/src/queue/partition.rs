@@ -14,7 +14,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use highwater_env::{Backoff, Entropy};
+use highwater_env::Entropy;
+use highwater_limits::Backoff;
 use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::share::AcknowledgeType;
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, Outcome, TopicName, TopicPartition};

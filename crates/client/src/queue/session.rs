@@ -109,7 +109,7 @@ async fn admit(mut response: v1::ShareResponse, memory: ReadMemory) -> Result<v1
 
 #[cfg(test)]
 mod tests {
-    use highwater_env::FairBytes;
+    use highwater_limits::FairBytes;
     use highwater_security::ShareOwner;
 
     use super::*;

@@ -10,7 +10,7 @@ use axum::extract::Path;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::IntoResponse;
 use futures::{Stream, StreamExt as _, stream};
-use highwater_env::Slot;
+use highwater_limits::Slot;
 use highwater_record_tools::Order;
 use highwater_security::{Operation, ShareOwner};
 use highwater_types::shell::quote;
@@ -172,7 +172,7 @@ pub async fn show(
 #[cfg(test)]
 mod tests {
     use futures::future::{pending, ready};
-    use highwater_env::FairSlots;
+    use highwater_limits::FairSlots;
 
     use super::*;
 

@@ -14,7 +14,7 @@
 
 use std::sync::OnceLock;
 
-use highwater_env::LogLimiter;
+use highwater_limits::LogLimiter;
 use highwater_metadata::ClusterImage;
 use highwater_types::MetadataVersion;
 use parking_lot::Mutex;

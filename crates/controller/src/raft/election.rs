@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use highwater_env::{Entropy, LogLimiter};
+use highwater_env::Entropy;
+use highwater_limits::LogLimiter;
 use openraft::rt::WatchReceiver;
 use openraft::{Instant as _, Membership, ServerState};
 use serde::{Deserialize, Serialize};

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use highwater_env::LogLimiter;
+use highwater_limits::LogLimiter;
 use highwater_metadata::{ClusterImage, TopicState};
 use highwater_types::{
     GROUPS_TOPIC, IsolationLevel, Offset, OffsetAt, TimestampMs, TopicConfig, TopicId, TopicPartition,

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::{Backoff, KeyedLogLimiter};
+use highwater_limits::{Backoff, KeyedLogLimiter};
 use highwater_proto::internal::{
     ForgottenPartition, ReplicaFetchPartitionResult, ReplicaFetchRequest, ReplicaFetchResponse,
 };

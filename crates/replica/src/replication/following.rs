@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_replication_core::FetchPosition;
 use highwater_types::TopicPartition;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use highwater_env::Pacer;
+use highwater_limits::Pacer;
 use highwater_metadata::LeaderCopy;
 use highwater_types::Offset;
 use tokio::time::Instant;

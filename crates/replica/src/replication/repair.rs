@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::LogLimiter;
+use highwater_limits::LogLimiter;
 use highwater_record::{Batch, split_prefix};
 use highwater_storage::{CorruptRange, DiscardError};
 use highwater_types::reach::{self, Mark};

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::{LogLimiter, Net, TcpNet, foreign_channel};
+use highwater_env::{Net, TcpNet, foreign_channel};
+use highwater_limits::LogLimiter;
 use highwater_proto::otlp;
 use highwater_proto::otlp::trace_service_client::TraceServiceClient;
 use highwater_types::{HostPort, innermost_cause};

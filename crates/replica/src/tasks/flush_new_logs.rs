@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use highwater_env::LogLimiter;
+use highwater_limits::LogLimiter;
 use highwater_storage::run_on;
 use highwater_types::TopicPartition;
 

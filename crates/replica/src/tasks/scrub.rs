@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::Pacer;
+use highwater_limits::Pacer;
 use highwater_settings::BrokerSettings;
 use highwater_storage::{DataDir, ReadError, ReadPlan, ScrubProgress, is_out_of_descriptors, run_on};
 use highwater_types::{Offset, PartitionId, TimestampMs, TopicId, TopicPartition};

@@ -20,7 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use highwater_env::{Entropy, KeyedLogLimiter, Pacer};
+use highwater_env::Entropy;
+use highwater_limits::{KeyedLogLimiter, Pacer};
 use highwater_metadata::{TierCommit, TierObject};
 use highwater_metrics::Counter;
 use highwater_settings::TierSettings;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_metadata::TierCommit;
 use highwater_storage::ReadError;
 use highwater_tier::{BucketError, Directory, Footer, TierError, UploadError};

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use highwater_env::{FairBytes, LogLimiter};
+use highwater_limits::{FairBytes, LogLimiter};
 use highwater_security::ShareOwner;
 use highwater_settings::Limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures::task::AtomicWaker;
-use highwater_env::{ByteShare, Charge};
+use highwater_limits::{ByteShare, Charge};
 use highwater_security::ShareOwner;
 use parking_lot::Mutex;
 

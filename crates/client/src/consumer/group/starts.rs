@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_types::{ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep};

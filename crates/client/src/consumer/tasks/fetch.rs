@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_proto::{Inbound, MESSAGE_SIZE_MAX, PartitionKey as _, error_from_status, topic_id_bytes, v1};
 use highwater_types::{BrokerId, IsolationLevel, Offset, TopicPartition};
 use tokio::sync::{Notify, mpsc};

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_proto::{PartitionKey as _, error_from_status, topic_id_bytes, v1};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, Offset, Outcome, TimestampMs, TopicPartition};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_proto::v1;
 use highwater_types::{ProducerEpoch, ProducerId};
 use tokio::time::{Instant, sleep};

@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::join_all;
-use highwater_env::LogLimiter;
+use highwater_limits::LogLimiter;
 use highwater_proto::v1;
 use highwater_types::{BrokerId, ErrorCode, LeaderEpoch, TopicPartition};
 use tokio::sync::watch;

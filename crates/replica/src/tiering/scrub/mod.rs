@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use highwater_env::Backoff;
+use highwater_limits::Backoff;
 use highwater_metadata::{NewestObject, TierCommit, TierScrub, UnreadableObjects};
 use highwater_tier::{Footer, TierError, list_directory};
 use highwater_types::{Offset, TierProblemKind};

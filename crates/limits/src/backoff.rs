@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::Entropy;
+use highwater_env::Entropy;
 
 /// The longest pause. Without this limit, a configured `Duration::MAX` would overflow in calculations.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -62,7 +62,7 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::SeededEntropy;
+    use highwater_env::SeededEntropy;
 
     /// Checks that each pause is between `shortest` and `longest` percent of its nominal length.
     fn check(mut backoff: Backoff, shortest: u128, longest: u128) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 
-use crate::{BoxedIo, Listener};
+use highwater_env::{BoxedIo, Listener};
 
 /// Pause after a connection could not be accepted, for example because the process is out of file descriptors. Without
 /// it, the loop would keep a CPU busy.
