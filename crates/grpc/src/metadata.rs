@@ -29,7 +29,7 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
-use super::caller::caller_of;
+use crate::caller::caller_of;
 use pieces::UpdatePieces;
 
 /// The time for which a request waits for the first metadata after the broker's start.

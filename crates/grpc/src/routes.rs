@@ -21,21 +21,21 @@ use highwater_proto::{CLIENT_DESCRIPTORS, MESSAGE_SIZE_MAX};
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 
-use super::admin::AdminService;
-use super::by_encoding::ByEncoding;
-use super::cluster_configs::ClusterConfigsService;
-use super::coordinator::CoordinatorService;
-use super::data::DataService;
-use super::health::Health;
-use super::insight::InsightService;
-use super::markers::MarkersService;
-use super::metadata::MetadataService;
-use super::mirror_nodes::MirrorNodesService;
-use super::mirrors::MirrorsService;
-use super::queues::QueuesService;
-use super::reports::ReportsService;
-use super::share_partitions::SharePartitionsService;
-use crate::backups::{BackupsService, GroupBackupsService};
+use crate::admin::backups::{BackupsService, GroupBackupsService};
+use crate::admin::cluster_configs::ClusterConfigsService;
+use crate::admin::insight::InsightService;
+use crate::admin::mirrors::MirrorsService;
+use crate::admin::service::AdminService;
+use crate::coordinator::service::CoordinatorService;
+use crate::data::service::DataService;
+use crate::health::Health;
+use crate::layers::by_encoding::ByEncoding;
+use crate::metadata::MetadataService;
+use crate::nodes::markers::MarkersService;
+use crate::nodes::mirrors::MirrorNodesService;
+use crate::nodes::reports::ReportsService;
+use crate::nodes::share_partitions::SharePartitionsService;
+use crate::queues::service::QueuesService;
 
 /// The largest compressed request to the service `Admin`, after decompression.
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 20;

@@ -21,10 +21,10 @@ use tower::Layer;
 use tower::layer::util::Stack;
 use tower::util::MapRequestLayer;
 
-use super::login::LoginLayer;
-use super::read_ahead::{ReadAheadLimit, count_reads};
-use super::request_memory::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, charge_request};
-use super::request_time::RequestTimeLayer;
+use crate::layers::login::LoginLayer;
+use crate::layers::read_ahead::{ReadAheadLimit, count_reads};
+use crate::layers::request_memory::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, charge_request};
+use crate::layers::request_time::RequestTimeLayer;
 
 /// The largest frames of a client and of a node. Each connection buffers one frame outside of all budgets. A batch that
 /// arrives within one frame is not copied.

@@ -22,7 +22,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::Connected;
 
-use super::request_memory::CONNECTION_WINDOW_BYTES;
+use crate::layers::request_memory::CONNECTION_WINDOW_BYTES;
 
 /// A connection with unread data checks this often whether the data was discarded, and whether its user has room.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// An HTTP/2 connection that pauses while it has unread data, and its user has no room for more.
-pub(super) struct ReadAheadLimit<T> {
+pub(crate) struct ReadAheadLimit<T> {
     io: T,
     connection: ConnectionInfo,
     frames: FrameScanner,
@@ -41,7 +41,7 @@ pub(super) struct ReadAheadLimit<T> {
 }
 
 impl<T: Connected<ConnectInfo = ConnectionInfo>> ReadAheadLimit<T> {
-    pub(super) fn new(io: T) -> Self {
+    pub(crate) fn new(io: T) -> Self {
         Self {
             connection: io.connect_info(),
             io,
@@ -110,7 +110,7 @@ impl<T> Connected for ReadAheadLimit<T> {
 }
 
 /// Wraps the body of `request`, so that its connection learns what is read from it. This must be the first layer.
-pub(super) fn count_reads(request: http::Request<Body>) -> http::Request<Body> {
+pub(crate) fn count_reads(request: http::Request<Body>) -> http::Request<Body> {
     let Some(connection) = request.extensions().get::<ConnectionInfo>() else { return request };
     let reader = StreamReader::new(Arc::clone(&connection.memory));
     request.map(|body| Body::new(CountedBody { body, reader }))

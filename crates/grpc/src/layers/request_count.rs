@@ -9,8 +9,8 @@ use highwater_proto::{CLIENT_ID_HEADER, CLIENT_METHODS};
 use highwater_security::ClientIdentity;
 use highwater_transport::ConnectionInfo;
 
-use super::caller::{caller_of_http, software_of};
-use super::login::HEALTH;
+use crate::caller::{caller_of_http, software_of};
+use crate::layers::login::HEALTH;
 
 /// The client of a connection's first call.
 struct KnownClient {

@@ -16,8 +16,8 @@ use highwater_record::TransactionResult;
 use highwater_types::{MemberEpoch, RequestError, TopicPartition};
 use tonic::{Request, Response, Status};
 
-use super::caller::caller_of;
-use super::coordinator_wire as wire;
+use super::wire;
+use crate::caller::caller_of;
 
 /// The Coordinator service. The [module](self) describes it.
 pub struct CoordinatorService {
@@ -54,7 +54,7 @@ fn decode_commit(
 }
 
 /// Decodes the heartbeat of a consumer group or a share group.
-pub(super) fn decode_heartbeat(caller: &Caller, request: GroupHeartbeatRequest) -> Result<Heartbeat, RequestError> {
+pub(crate) fn decode_heartbeat(caller: &Caller, request: GroupHeartbeatRequest) -> Result<Heartbeat, RequestError> {
     let owned = request.owned.map(|owned| wire::partitions(&owned.partitions)).transpose()?;
     let subscription = |subscription: GroupSubscription| SubscriptionChange {
         topics: Some(subscription.topics.into_iter().collect()),
@@ -79,7 +79,7 @@ pub(super) fn decode_heartbeat(caller: &Caller, request: GroupHeartbeatRequest) 
     })
 }
 
-pub(super) fn encode_heartbeat(response: HeartbeatReply) -> GroupHeartbeatResponse {
+pub(crate) fn encode_heartbeat(response: HeartbeatReply) -> GroupHeartbeatResponse {
     GroupHeartbeatResponse {
         member_id: response.member.to_string(),
         member_epoch: response.epoch.get(),

@@ -19,17 +19,17 @@ use highwater_types::{
 };
 use tonic::{Request, Response, Status};
 
-use super::access_wire;
-use super::admin_wire as wire;
-use super::caller::caller_of;
-use super::metadata::topic_info;
-use super::reassignment_wire;
+use super::wire;
+use crate::admin::access_wire;
+use crate::admin::reassignment_wire;
+use crate::caller::caller_of;
+use crate::metadata::topic_info;
 
 /// The Admin service. The module describes it.
 #[derive(Clone)]
 pub struct AdminService {
-    pub(super) requests: Arc<AdminRequests>,
-    pub(super) insight: Arc<InsightRequests>,
+    pub(crate) requests: Arc<AdminRequests>,
+    pub(crate) insight: Arc<InsightRequests>,
     quotas: Arc<QuotaMeter>,
     clock: Clock,
 }

@@ -11,7 +11,7 @@ use highwater_types::cluster_config::LOG_LEVEL_KEY;
 use highwater_types::{RequestError, TimestampMs};
 use tonic::{Request, Response, Status};
 
-use super::caller::caller_of;
+use crate::caller::caller_of;
 
 pub(crate) struct ClusterConfigsService(pub BrokerApi);
 

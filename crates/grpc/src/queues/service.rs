@@ -19,14 +19,14 @@ use tonic::server::NamedService;
 use tonic::{Request, Response, Status};
 use tower::service_fn;
 
-use super::admin_wire::topic_id;
-use super::caller::{caller_of_http, software_of};
-use super::coordinator::{decode_heartbeat, encode_heartbeat};
-use super::data::{grpc, memory_of};
-use super::data_context::DataContext;
-use super::queue_wire::{SHARE_REQUEST_BYTES_MAX, partition_outcomes};
-use super::share_fetch::ShareClient;
-use super::share_session::share_session;
+use crate::admin::wire::topic_id;
+use crate::caller::{caller_of_http, software_of};
+use crate::coordinator::service::{decode_heartbeat, encode_heartbeat};
+use crate::data::context::DataContext;
+use crate::data::service::{grpc, memory_of};
+use crate::queues::share_fetch::ShareClient;
+use crate::queues::share_session::share_session;
+use crate::queues::wire::{SHARE_REQUEST_BYTES_MAX, partition_outcomes};
 
 /// The Queues service. It dispatches the methods itself, because tonic's generated server copies the records of every
 /// response.

@@ -13,7 +13,7 @@ use highwater_types::backup::TakeOverOptions;
 use highwater_types::{PartitionId, TimestampMs};
 use tonic::{Request, Response, Status};
 
-use super::caller::caller_of;
+use crate::caller::caller_of;
 
 type Reply<T> = Result<Response<T>, Status>;
 

@@ -20,10 +20,11 @@ use tonic::server::{Grpc, NamedService};
 use tonic::{Request, Response, Status};
 use tower::service_fn;
 
-use super::caller::{caller_of_http, software_of};
-use super::data_context::DataContext;
-use super::error::{invalid, to_wire};
-use super::{fetch_session, produce_session};
+use crate::caller::{caller_of_http, software_of};
+use crate::data::context::DataContext;
+use crate::data::error::{invalid, to_wire};
+use crate::data::fetch_session;
+use crate::data::produce_session;
 
 /// The Data service. It dispatches the methods itself, because tonic's generated server copies the records of every
 /// request and response.
@@ -42,7 +43,7 @@ impl NamedService for DataService {
     const NAME: &'static str = "highwater.v1.Data";
 }
 
-pub(super) fn grpc<Encode, Decode>() -> Grpc<RequestCodec<Encode, Decode>>
+pub(crate) fn grpc<Encode, Decode>() -> Grpc<RequestCodec<Encode, Decode>>
 where
     Encode: prost::Message + Send + 'static,
     Decode: RequestMessage + 'static,
@@ -51,12 +52,12 @@ where
 }
 
 /// Decodes the stream of messages in a request's body.
-pub(super) fn messages<T: RequestMessage>(request: http::Request<Body>) -> Inbound<T> {
+pub(crate) fn messages<T: RequestMessage>(request: http::Request<Body>) -> Inbound<T> {
     Inbound::of_request(request.into_body(), MESSAGE_SIZE_MAX)
 }
 
 /// Returns the memory for responses of the connection on which `request` has come.
-pub(super) fn memory_of(request: &http::Request<Body>) -> Arc<ConnectionMemory> {
+pub(crate) fn memory_of(request: &http::Request<Body>) -> Arc<ConnectionMemory> {
     let connection = request.extensions().get::<ConnectionInfo>();
     connection.map_or_else(ConnectionMemory::unlimited, |connection| Arc::clone(&connection.memory))
 }

@@ -22,8 +22,8 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tower::Layer;
 
-use super::caller::caller_of_http;
-use super::login::HEALTH;
+use crate::caller::caller_of_http;
+use crate::layers::login::HEALTH;
 
 /// Measures the time of all calls but those of health checks, which must not become slow.
 #[derive(Clone)]

@@ -9,7 +9,7 @@ use highwater_proto::{status_from_error, v1};
 use highwater_types::PartitionId;
 use tonic::{Request, Response, Status};
 
-use super::caller::caller_of;
+use crate::caller::caller_of;
 
 type Reply<T> = Result<Response<T>, Status>;
 

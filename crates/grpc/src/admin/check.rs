@@ -9,13 +9,13 @@ use highwater_security::{CLUSTER_NAME, Operation, ResourceType};
 use highwater_types::{RequestError, TimestampMs};
 use highwater_views::{BrokerStatus, DataDirCheck};
 
-use super::admin::AdminService;
-use super::metadata::broker_info;
+use crate::admin::service::AdminService;
+use crate::metadata::broker_info;
 
 impl AdminService {
     /// Describes the cluster. Without an active controller, the response is what this broker knows. Everybody may know
     /// the brokers. The controllers are shown only to those who may describe the cluster.
-    pub(super) async fn describe(&self, caller: &Caller) -> Result<DescribeClusterResponse, RequestError> {
+    pub(crate) async fn describe(&self, caller: &Caller) -> Result<DescribeClusterResponse, RequestError> {
         let link = self.requests.link();
         let (quorum, image) = tokio::join!(link.describe_quorum(), link.known_image());
         let quorum = quorum.ok();
@@ -42,7 +42,7 @@ impl AdminService {
 
     /// Checks the health of the cluster. The response has the paths of data directories, so the caller needs permission
     /// to describe the cluster.
-    pub(super) async fn check(&self, caller: &Caller) -> Result<CheckClusterResponse, RequestError> {
+    pub(crate) async fn check(&self, caller: &Caller) -> Result<CheckClusterResponse, RequestError> {
         let (cluster, report) = tokio::join!(self.describe(caller), self.insight.report(caller));
         let report = report?;
         // The report may be a second old. An operator who has just drained a broker wants to see that.
@@ -92,7 +92,7 @@ fn check_broker(report: &ClusterReport, image: &ClusterImage, broker: &BrokerSta
 
 /// Returns the status of a broker. One that does not respond counts as unreachable, although the metadata may still
 /// list it as unfenced. That is so for a moment after its failure, and for as long as there is no quorum.
-pub(super) fn status_in(report: &ClusterReport, broker: &BrokerState) -> BrokerStatus {
+pub(crate) fn status_in(report: &ClusterReport, broker: &BrokerState) -> BrokerStatus {
     match status_by_metadata(broker) {
         BrokerStatus::Stopped => BrokerStatus::Stopped,
         known if report.brokers.contains_key(&broker.id) => known,

@@ -22,7 +22,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response, header};
 use tower::Layer;
 
 /// The service that anybody may ask, so that load balancers need no user.
-pub(super) const HEALTH: &str = "/grpc.health.v1.Health/";
+pub(crate) const HEALTH: &str = "/grpc.health.v1.Health/";
 
 /// Adds the [`ClientIdentity`] of the caller to the extensions of each request. Rejects requests with a wrong password
 /// or token, and those without any on a listener that needs authentication.

@@ -20,8 +20,8 @@ use highwater_views::{
 };
 use tonic::{Request, Response, Status};
 
-use super::admin_check::status_in;
-use super::caller::caller_of;
+use crate::admin::check::status_in;
+use crate::caller::caller_of;
 
 /// The number of changes of members among the events.
 const GROUP_EVENTS_MAX: usize = 1000;

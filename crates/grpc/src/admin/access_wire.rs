@@ -9,25 +9,25 @@ use highwater_security::{Acl, AclFilter, QuotaEntity, QuotaError, QuotaValue};
 use highwater_types::RequestError;
 
 /// Decodes the filter of a request. Without one, the request is about all ACLs.
-pub(super) fn filter(filter: Option<v1::AclFilter>) -> Result<AclFilter, RequestError> {
+pub(crate) fn filter(filter: Option<v1::AclFilter>) -> Result<AclFilter, RequestError> {
     filter.map_or(Ok(AclFilter::ALL), AclFilter::try_from)
 }
 
-pub(super) fn filters(filters: Vec<v1::AclFilter>) -> Result<Vec<AclFilter>, RequestError> {
+pub(crate) fn filters(filters: Vec<v1::AclFilter>) -> Result<Vec<AclFilter>, RequestError> {
     filters.into_iter().map(AclFilter::try_from).collect()
 }
 
-pub(super) fn acls(acls: Vec<v1::Acl>) -> Result<Vec<Acl>, RequestError> {
+pub(crate) fn acls(acls: Vec<v1::Acl>) -> Result<Vec<Acl>, RequestError> {
     acls.into_iter().map(Acl::try_from).collect()
 }
 
 /// Encodes the ACLs that each filter matched. An ACL that several filters matched is in the response once.
-pub(super) fn deleted(by_filter: Vec<Vec<Acl>>) -> v1::DeleteAclsResponse {
+pub(crate) fn deleted(by_filter: Vec<Vec<Acl>>) -> v1::DeleteAclsResponse {
     let deleted: BTreeSet<&Acl> = by_filter.iter().flatten().collect();
     v1::DeleteAclsResponse { deleted: deleted.into_iter().map(v1::Acl::from).collect() }
 }
 
-pub(super) fn user_info(user: DescribedUser) -> v1::UserInfo {
+pub(crate) fn user_info(user: DescribedUser) -> v1::UserInfo {
     let mechanism = |DescribedCredential { mechanism, iterations, salt }| v1::UserMechanism {
         mechanism: mechanism.code().into(),
         iterations,
@@ -37,7 +37,7 @@ pub(super) fn user_info(user: DescribedUser) -> v1::UserInfo {
 }
 
 /// Decodes changes of credentials, each with its `stored_key_if_unchanged`.
-pub(super) fn credential_changes(
+pub(crate) fn credential_changes(
     changes: Vec<v1::CredentialChange>,
 ) -> Result<Vec<(CredentialChange, Vec<u8>)>, RequestError> {
     let decode = |change: v1::CredentialChange| {
@@ -48,7 +48,7 @@ pub(super) fn credential_changes(
     changes.into_iter().map(decode).collect()
 }
 
-pub(super) fn quotas(quotas: &ClientQuotas) -> v1::DescribeQuotasResponse {
+pub(crate) fn quotas(quotas: &ClientQuotas) -> v1::DescribeQuotasResponse {
     let quotas = quotas.iter().flat_map(|(entity, values)| {
         values.iter().map(move |(key, value)| v1::Quota {
             entity: Some(entity.into()),
@@ -59,7 +59,7 @@ pub(super) fn quotas(quotas: &ClientQuotas) -> v1::DescribeQuotasResponse {
     v1::DescribeQuotasResponse { quotas: quotas.collect() }
 }
 
-pub(super) fn quota_changes(changes: Vec<v1::QuotaChange>) -> Result<Vec<QuotaChange>, RequestError> {
+pub(crate) fn quota_changes(changes: Vec<v1::QuotaChange>) -> Result<Vec<QuotaChange>, RequestError> {
     let invalid = |error: QuotaError| RequestError::invalid(error.to_string());
     let decode = |change: v1::QuotaChange| {
         Ok(QuotaChange {

@@ -5,9 +5,9 @@ use highwater_metadata::{ClusterImage, PlanBasis, PlannedMove, ReassignmentPlan}
 use highwater_proto::{PartitionKey as _, topic_id_bytes, v1};
 use highwater_types::{BrokerId, MoveReason, RequestError, TopicPartition};
 
-use super::admin_wire::replicas;
+use crate::admin::wire::replicas;
 
-pub(super) fn targets(partitions: Vec<v1::PartitionReassignment>) -> Result<ReplicaTargets, RequestError> {
+pub(crate) fn targets(partitions: Vec<v1::PartitionReassignment>) -> Result<ReplicaTargets, RequestError> {
     let target = |reassignment: v1::PartitionReassignment| {
         let partition = reassignment.topic_partition().map_err(RequestError::from)?;
         Ok((partition, reassignment.target.map(replicas)))
@@ -16,7 +16,7 @@ pub(super) fn targets(partitions: Vec<v1::PartitionReassignment>) -> Result<Repl
 }
 
 /// Returns the basis of each move that a request marks as planned.
-pub(super) fn plan_bases(partitions: &[v1::PartitionReassignment]) -> Vec<PlanBasis> {
+pub(crate) fn plan_bases(partitions: &[v1::PartitionReassignment]) -> Vec<PlanBasis> {
     let basis = |planned: &v1::PartitionReassignment| {
         let stated = MoveReason::from(planned.reason());
         Some(PlanBasis {
@@ -28,7 +28,7 @@ pub(super) fn plan_bases(partitions: &[v1::PartitionReassignment]) -> Vec<PlanBa
     partitions.iter().filter(|partition| !partition.planned_from.is_empty()).filter_map(basis).collect()
 }
 
-pub(super) fn results(results: ReassignmentResults) -> v1::ReassignPartitionsResponse {
+pub(crate) fn results(results: ReassignmentResults) -> v1::ReassignPartitionsResponse {
     let result = |(tp, result): (TopicPartition, Result<(), RequestError>)| v1::PartitionReassigned {
         topic_id: topic_id_bytes(tp.topic),
         partition: tp.partition.get(),
@@ -38,7 +38,7 @@ pub(super) fn results(results: ReassignmentResults) -> v1::ReassignPartitionsRes
 }
 
 /// Encodes a plan. Leaves out topics that are not in `image`, because they were deleted in the meantime.
-pub(super) fn plan(plan: &ReassignmentPlan, image: &ClusterImage) -> v1::PlanReassignmentsResponse {
+pub(crate) fn plan(plan: &ReassignmentPlan, image: &ClusterImage) -> v1::PlanReassignmentsResponse {
     let planned = |tp: TopicPartition, from: &[BrokerId], to: &[BrokerId], reason: MoveReason| {
         Some(v1::PlannedReassignment {
             topic_id: topic_id_bytes(tp.topic),

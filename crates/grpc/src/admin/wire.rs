@@ -8,20 +8,20 @@ use highwater_proto::{PartitionKey as _, topic_id_bytes, v1};
 use highwater_replica::LogDirReplica;
 use highwater_types::{BrokerId, DataDirId, PartitionId, RequestError, TopicId, TopicPartition};
 
-pub(super) fn topic_id(bytes: &[u8]) -> Result<TopicId, RequestError> {
+pub(crate) fn topic_id(bytes: &[u8]) -> Result<TopicId, RequestError> {
     let wrong = || RequestError::invalid(format!("a topic id is 16 bytes long, this one {}", bytes.len()));
     TopicId::from_slice(bytes).ok_or_else(wrong)
 }
 
-pub(super) fn replicas(assignment: v1::ReplicaAssignment) -> Vec<BrokerId> {
+pub(crate) fn replicas(assignment: v1::ReplicaAssignment) -> Vec<BrokerId> {
     assignment.replicas.into_iter().map(BrokerId::new).collect()
 }
 
-pub(super) fn milliseconds(ms: u32) -> Duration {
+pub(crate) fn milliseconds(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
 }
 
-pub(super) fn described_partition(
+pub(crate) fn described_partition(
     (partition, result): (PartitionId, Result<PartitionDescription, RequestError>),
 ) -> v1::PartitionDescription {
     let partition = partition.get();
@@ -31,7 +31,7 @@ pub(super) fn described_partition(
     }
 }
 
-pub(super) fn described_partition_from_wire(
+pub(crate) fn described_partition_from_wire(
     wire: v1::PartitionDescription,
 ) -> (PartitionId, Result<PartitionDescription, RequestError>) {
     let partition = PartitionId::new(wire.partition);
@@ -41,7 +41,7 @@ pub(super) fn described_partition_from_wire(
     }
 }
 
-pub(super) fn broker_log_dirs(it: BrokerLogDirs) -> v1::BrokerLogDirs {
+pub(crate) fn broker_log_dirs(it: BrokerLogDirs) -> v1::BrokerLogDirs {
     let (error, dirs) = match it.dirs {
         Ok(dirs) => (None, dirs.into_iter().map(log_dir).collect()),
         Err(error) => (Some(error.into()), Vec::new()),
@@ -49,7 +49,7 @@ pub(super) fn broker_log_dirs(it: BrokerLogDirs) -> v1::BrokerLogDirs {
     v1::BrokerLogDirs { broker_id: it.broker.get(), error, dirs }
 }
 
-pub(super) fn log_dir(it: LogDir) -> v1::LogDir {
+pub(crate) fn log_dir(it: LogDir) -> v1::LogDir {
     let replica = |replica: LogDirReplica| v1::LogDirReplica {
         topic_id: topic_id_bytes(replica.partition.topic),
         partition: replica.partition.partition.get(),
@@ -71,7 +71,7 @@ pub(super) fn log_dir(it: LogDir) -> v1::LogDir {
     }
 }
 
-pub(super) fn log_dir_from_wire(it: v1::LogDir) -> LogDir {
+pub(crate) fn log_dir_from_wire(it: v1::LogDir) -> LogDir {
     let replica = |replica: v1::LogDirReplica| {
         let topic = TopicId::from_slice(&replica.topic_id)?;
         let partition = TopicPartition::new(topic, PartitionId::new(replica.partition));
@@ -92,13 +92,13 @@ pub(super) fn log_dir_from_wire(it: v1::LogDir) -> LogDir {
     }
 }
 
-pub(super) fn partitions_to_elect(
+pub(crate) fn partitions_to_elect(
     partitions: &[v1::PartitionToElect],
 ) -> Result<std::collections::BTreeSet<TopicPartition>, RequestError> {
     partitions.iter().map(|partition| partition.topic_partition().map_err(RequestError::from)).collect()
 }
 
-pub(super) fn partition_elected((tp, outcome): (TopicPartition, ElectionOutcome)) -> v1::PartitionElected {
+pub(crate) fn partition_elected((tp, outcome): (TopicPartition, ElectionOutcome)) -> v1::PartitionElected {
     let outcome = match outcome {
         ElectionOutcome::Elected => v1::ElectionOutcome::Elected,
         ElectionOutcome::NotNeeded => v1::ElectionOutcome::NotNeeded,

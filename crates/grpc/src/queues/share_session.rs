@@ -26,9 +26,9 @@ use highwater_types::{ErrorCode, RequestError};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use super::error::to_wire;
-use super::queue_wire::{NextStep, ShareRequest, partition_outcomes, response_head, share_request};
-use super::share_fetch::{ShareClient, fetch_response};
+use crate::data::error::to_wire;
+use crate::queues::share_fetch::{ShareClient, fetch_response};
+use crate::queues::wire::{NextStep, ShareRequest, partition_outcomes, response_head, share_request};
 
 /// A request whose acknowledgements were applied.
 struct AppliedRequest {
@@ -74,7 +74,7 @@ enum Event {
 }
 
 /// Returns the responses to the requests of `inbound`. Dropping the stream counts as a lost connection.
-pub(super) fn share_session(
+pub(crate) fn share_session(
     shares: Arc<ShareRequests>,
     client: ShareClient,
     inbound: Inbound<v1::ShareRequest>,

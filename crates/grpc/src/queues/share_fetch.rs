@@ -16,9 +16,9 @@ use highwater_types::{LeaderEpoch, RequestError, TopicPartition};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::data_context::DataContext;
-use super::queue_wire::response_head;
-use super::quota_pause::QuotaPause;
+use crate::data::context::DataContext;
+use crate::data::quota_pause::QuotaPause;
+use crate::queues::wire::response_head;
 
 /// The field number of `ShareResponse.fetched`.
 const FETCHED_FIELD: u32 = 4;
@@ -30,7 +30,7 @@ const RECORDS_FIELD: u32 = 5;
 const THROTTLED_WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// The client at the other end of a ShareFetch stream.
-pub(super) struct ShareClient {
+pub(crate) struct ShareClient {
     pub data: Arc<DataContext>,
     pub caller: Caller,
     activity: ClientConnection,
@@ -40,14 +40,14 @@ pub(super) struct ShareClient {
 }
 
 impl ShareClient {
-    pub(super) fn new(data: Arc<DataContext>, caller: Caller, software: &str, memory: Arc<ConnectionMemory>) -> Self {
+    pub(crate) fn new(data: Arc<DataContext>, caller: Caller, software: &str, memory: Arc<ConnectionMemory>) -> Self {
         let quota_pause = Mutex::new(QuotaPause::new(&data, &caller, QuotaKey::ConsumerByteRate));
         Self { activity: data.clients.connect(&caller, software), data, caller, memory, quota_pause }
     }
 
     /// Returns the response to a fetch, and charges the client for its records. The response keeps its share of the
     /// memory until it is sent.
-    pub(super) async fn fetch(
+    pub(crate) async fn fetch(
         self: Arc<Self>,
         session: Arc<ShareSession>,
         request_id: u64,
@@ -86,7 +86,7 @@ impl ShareClient {
 }
 
 /// Encodes the response to a fetch. `partitions` is its encoded `ShareFetched`.
-pub(super) fn fetch_response(session: &ShareSession, request_id: u64, partitions: VectoredMessage) -> VectoredMessage {
+pub(crate) fn fetch_response(session: &ShareSession, request_id: u64, partitions: VectoredMessage) -> VectoredMessage {
     let mut message = VectoredMessage::encode(&response_head(request_id, session.lock_duration()));
     message.nested_field(FETCHED_FIELD, partitions);
     message

@@ -32,8 +32,8 @@ use http_body::Frame;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::budget_wait::wait_in_task;
-use super::request_count::CallCounter;
+use crate::layers::budget_wait::wait_in_task;
+use crate::layers::request_count::CallCounter;
 
 /// HTTP/2 flow control: the bytes that a peer may send ahead on one stream, and on one connection.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;

@@ -31,16 +31,16 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use super::data_context::DataContext;
-use super::error::{invalid, to_wire};
-use super::quota_pause::QuotaPause;
+use crate::data::context::DataContext;
+use crate::data::error::{invalid, to_wire};
+use crate::data::quota_pause::QuotaPause;
 
 /// The field number of `FetchResponse.partitions`.
 const PARTITIONS_FIELD: u32 = 2;
 /// The field number of `FetchPartitionResult.records`.
 const RECORDS_FIELD: u32 = 7;
 /// The size limit of the response to a request that states none.
-pub(super) const MAX_BYTES_DEFAULT: usize = 16 << 20;
+pub(crate) const MAX_BYTES_DEFAULT: usize = 16 << 20;
 /// The number of responses of one stream that can be read from files at the same time.
 const READS_MAX: usize = 4;
 

@@ -22,10 +22,10 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::budget_wait::wait_in_task;
-use super::data_context::DataContext;
-use super::error::{batch_fault, invalid, to_wire};
-use super::quota_pause::QuotaPause;
+use crate::data::context::DataContext;
+use crate::data::error::{batch_fault, invalid, to_wire};
+use crate::data::quota_pause::QuotaPause;
+use crate::layers::budget_wait::wait_in_task;
 
 /// The timeout of a request that states none.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);

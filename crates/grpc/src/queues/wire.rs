@@ -8,15 +8,15 @@ use highwater_settings::Limits;
 use highwater_types::share::{AcknowledgeType, Acknowledgement};
 use highwater_types::{Offset, RequestError, TopicPartition};
 
-use super::fetch_session::MAX_BYTES_DEFAULT;
+use crate::data::fetch_session::MAX_BYTES_DEFAULT;
 
 /// The largest request of a share session. It has no records, only offsets.
-pub(super) const SHARE_REQUEST_BYTES_MAX: usize = 4 << 20;
+pub(crate) const SHARE_REQUEST_BYTES_MAX: usize = 4 << 20;
 /// The most held offsets in one fetch, which keeps them while it waits.
 const HELD_OFFSETS_MAX: usize = 100_000;
 
 /// A request of a share session.
-pub(super) struct ShareRequest {
+pub(crate) struct ShareRequest {
     pub id: u64,
     pub open: Option<v1::OpenShareSession>,
     pub acknowledgements: Vec<PartitionAcknowledgements>,
@@ -24,14 +24,14 @@ pub(super) struct ShareRequest {
 }
 
 /// What a request asks for after its acknowledgements.
-pub(super) enum NextStep {
+pub(crate) enum NextStep {
     Nothing,
     Fetch(ShareFetch),
     Close { discarded_fetch: Option<u64> },
 }
 
 /// Decodes a whole request, so that a malformed one is rejected before any part of it is applied.
-pub(super) fn share_request(request: v1::ShareRequest, limits: &Limits) -> Result<ShareRequest, RequestError> {
+pub(crate) fn share_request(request: v1::ShareRequest, limits: &Limits) -> Result<ShareRequest, RequestError> {
     let fetched = request.fetch.as_ref().map_or(0, |fetch| fetch.partitions.len());
     let count = request.acknowledgements.len().max(fetched);
     let max = limits.partitions_per_request_max;
@@ -98,7 +98,7 @@ fn acknowledgement(range: &v1::AcknowledgedRange) -> Result<Acknowledgement, Req
     Ok(Acknowledgement { first: Offset::new(range.first_offset), last: Offset::new(range.last_offset), kind })
 }
 
-pub(super) fn partition_outcomes(
+pub(crate) fn partition_outcomes(
     results: Vec<(TopicPartition, Result<(), RequestError>)>,
 ) -> Vec<v1::PartitionOutcome> {
     let outcomes = results.into_iter().map(|(tp, result)| v1::PartitionOutcome {
@@ -110,7 +110,7 @@ pub(super) fn partition_outcomes(
 }
 
 /// Returns a response without a result.
-pub(super) fn response_head(request_id: u64, lock_duration: Duration) -> v1::ShareResponse {
+pub(crate) fn response_head(request_id: u64, lock_duration: Duration) -> v1::ShareResponse {
     let lock_duration_ms = u32::try_from(lock_duration.as_millis()).unwrap_or(u32::MAX);
     v1::ShareResponse { request_id, lock_duration_ms, result: None }
 }

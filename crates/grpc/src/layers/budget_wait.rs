@@ -15,7 +15,7 @@ const KEPT_MAX: Duration = Duration::from_secs(1);
 
 /// Waits for `share` in a task of its own. Returns `None` if the caller was not polled for so long that the share was
 /// given back. The caller then asks again.
-pub(super) async fn wait_in_task<T: Send + 'static>(share: impl Future<Output = T> + Send + 'static) -> Option<T> {
+pub(crate) async fn wait_in_task<T: Send + 'static>(share: impl Future<Output = T> + Send + 'static) -> Option<T> {
     let kept = Arc::new(Mutex::new(None));
     let (tell, told) = oneshot::channel();
     let kept_by_task = Arc::clone(&kept);

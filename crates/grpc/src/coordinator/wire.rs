@@ -10,18 +10,18 @@ use highwater_proto::{topic_id_bytes, v1};
 use highwater_storage::ProducerDescription;
 use highwater_types::{LeaderEpoch, Offset, PartitionId, RequestError, TopicPartition};
 
-use super::admin_wire::topic_id;
+use crate::admin::wire::topic_id;
 
 /// Decodes an offset to commit. Accepts negative offsets, and keeps them as they are: some clients commit -2 and -1,
 /// Kafka's symbols for the start and the end of a log, and expect to read them back.
-pub(super) fn offset_to_commit(wire: v1::OffsetToCommit) -> Result<OffsetCommit, RequestError> {
+pub(crate) fn offset_to_commit(wire: v1::OffsetToCommit) -> Result<OffsetCommit, RequestError> {
     let partition = partition(&wire.topic_id, wire.partition)?;
     let offset = Offset::new(wire.offset);
     let leader_epoch = LeaderEpoch::new(wire.leader_epoch);
     Ok(OffsetCommit { partition, offset, leader_epoch, metadata: wire.metadata })
 }
 
-pub(super) fn commit_results(results: CommitResults) -> Vec<v1::CommittedPartition> {
+pub(crate) fn commit_results(results: CommitResults) -> Vec<v1::CommittedPartition> {
     let encode = |(tp, result): (TopicPartition, Result<(), RequestError>)| v1::CommittedPartition {
         topic_id: topic_id_bytes(tp.topic),
         partition: tp.partition.get(),
@@ -30,12 +30,12 @@ pub(super) fn commit_results(results: CommitResults) -> Vec<v1::CommittedPartiti
     results.into_iter().map(encode).collect()
 }
 
-pub(super) fn assignment(partitions: &BTreeSet<TopicPartition>) -> v1::GroupAssignment {
+pub(crate) fn assignment(partitions: &BTreeSet<TopicPartition>) -> v1::GroupAssignment {
     let partitions: Vec<_> = partitions.iter().copied().collect();
     v1::GroupAssignment { partitions: wire_partitions(&partitions) }
 }
 
-pub(super) fn member(found: DescribedMember) -> v1::DescribedMember {
+pub(crate) fn member(found: DescribedMember) -> v1::DescribedMember {
     let is_classic = found.opaque.is_some();
     let (metadata, given) = found.opaque.map(|opaque| (opaque.metadata, opaque.assignment)).unwrap_or_default();
     v1::DescribedMember {
@@ -58,7 +58,7 @@ pub(super) fn member(found: DescribedMember) -> v1::DescribedMember {
 }
 
 /// Encodes a committed offset. `None`: the group has committed nothing for this partition.
-pub(super) fn committed_offset(tp: TopicPartition, found: Option<group::CommittedOffset>) -> v1::CommittedOffset {
+pub(crate) fn committed_offset(tp: TopicPartition, found: Option<group::CommittedOffset>) -> v1::CommittedOffset {
     let topic_id = topic_id_bytes(tp.topic);
     let partition = tp.partition.get();
     let none = v1::CommittedOffset { topic_id, partition, offset: -1, leader_epoch: -1, ..Default::default() };
@@ -74,7 +74,7 @@ pub(super) fn committed_offset(tp: TopicPartition, found: Option<group::Committe
     }
 }
 
-pub(super) fn group_lag(lag: GroupLag) -> v1::GroupLag {
+pub(crate) fn group_lag(lag: GroupLag) -> v1::GroupLag {
     let encode = |(tp, it): (TopicPartition, PartitionLag)| v1::PartitionLag {
         next_offset: it.next().map_or(-1, Offset::get),
         end_offset: it.log.map_or(-1, |log| log.end.get()),
@@ -86,7 +86,7 @@ pub(super) fn group_lag(lag: GroupLag) -> v1::GroupLag {
     v1::GroupLag { group_id: lag.group.to_string(), partitions: lag.partitions.into_iter().map(encode).collect() }
 }
 
-pub(super) fn listed_group(found: &ListedGroup) -> v1::ListedGroup {
+pub(crate) fn listed_group(found: &ListedGroup) -> v1::ListedGroup {
     let kind = match found.kind {
         GroupKind::Consumer => v1::GroupKind::Consumer,
         GroupKind::Classic => v1::GroupKind::Classic,
@@ -100,7 +100,7 @@ pub(super) fn listed_group(found: &ListedGroup) -> v1::ListedGroup {
     }
 }
 
-pub(super) fn partitions(wire: &[v1::TopicPartitions]) -> Result<Vec<TopicPartition>, RequestError> {
+pub(crate) fn partitions(wire: &[v1::TopicPartitions]) -> Result<Vec<TopicPartition>, RequestError> {
     let mut partitions = Vec::new();
     for in_topic in wire {
         let topic = topic_id(&in_topic.topic_id)?;
@@ -109,11 +109,11 @@ pub(super) fn partitions(wire: &[v1::TopicPartitions]) -> Result<Vec<TopicPartit
     Ok(partitions)
 }
 
-pub(super) fn partition(topic: &[u8], partition: u32) -> Result<TopicPartition, RequestError> {
+pub(crate) fn partition(topic: &[u8], partition: u32) -> Result<TopicPartition, RequestError> {
     Ok(TopicPartition::new(topic_id(topic)?, PartitionId::new(partition)))
 }
 
-pub(super) fn described_producer(producer: ProducerDescription) -> v1::ProducerInfo {
+pub(crate) fn described_producer(producer: ProducerDescription) -> v1::ProducerInfo {
     v1::ProducerInfo {
         producer_id: producer.producer_id.get(),
         producer_epoch: producer.epoch.get().into(),
@@ -134,7 +134,7 @@ fn wire_partitions(partitions: &[TopicPartition]) -> Vec<v1::TopicPartitions> {
     by_topic.map(encode).collect()
 }
 
-pub(super) fn transaction(found: TransactionDescription) -> v1::TransactionInfo {
+pub(crate) fn transaction(found: TransactionDescription) -> v1::TransactionInfo {
     v1::TransactionInfo {
         transactional_id: found.transactional_id.as_str().to_owned(),
         producer_id: found.producer.id.get(),

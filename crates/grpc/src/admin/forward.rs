@@ -17,8 +17,8 @@ use highwater_types::{
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::admin_wire as wire;
-use super::caller::forwarded;
+use super::wire;
+use crate::caller::forwarded;
 
 /// The time within which another broker must respond.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);

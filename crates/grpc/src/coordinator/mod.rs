@@ -1,0 +1,4 @@
+//! The Coordinator service, for groups and transactions.
+
+pub(crate) mod service;
+pub(crate) mod wire;
