@@ -128,11 +128,12 @@ cargo-run:
 cargo-test:
     cargo test --workspace
 
-# Simulate four new seeds; shares its build with the tests
+# Simulate four new seeds, and each stored regression once; shares its build with the tests
 [group("debug build")]
 simulation:
     cargo test --workspace --locked --test simulation --no-run
     "{{ target }}/debug/highwater-sim" --seeds 4 --seed {{ first_seed }}
+    "{{ target }}/debug/highwater-sim" --regressions tests/sim/regressions --ignore-marks
 
 # Check that tests notice mutations of what has changed in the pure crates since `base`; needs cargo-mutants; not in CI
 [group("debug build")]

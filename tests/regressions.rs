@@ -106,6 +106,7 @@ fn a_regression_fails_if_no_attempt_reaches_its_marks() {
     let summary: Summary = serde_json::from_str(&printed).expect("one JSON object");
     assert_eq!(summary.failure.as_deref(), Some("the run has not reached UncleanElectionWaits"));
     assert!(summary.arguments.ends_with("--attempt 2"), "{}", summary.arguments);
+    output_of(&["--regressions", path_text(directory.path()), "--ignore-marks"], 0);
 }
 
 #[test]

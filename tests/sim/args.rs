@@ -143,6 +143,9 @@ pub struct Args {
         conflicts_with_all = ["seed", "size", "minutes", "faults", "workloads", "seeds", "for_time", "regressions"]
     )]
     pub replay: Option<PathBuf>,
+    /// Runs only the first attempt of each regression, which passes if it keeps the guarantees.
+    #[arg(long, conflicts_with = "record")]
+    pub ignore_marks: bool,
     /// Runs only this attempt of the regression.
     #[arg(long, value_name = "NUMBER", requires = "replay", value_parser = clap::value_parser!(u32).range(1..))]
     pub attempt: Option<u32>,

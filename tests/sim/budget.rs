@@ -146,7 +146,8 @@ fn find_regressions(args: &Args, directory: &Path) -> io::Result<Vec<SeedRun>> {
     }
     files.sort();
     let runs = files.iter().map(|file| {
-        let flags = [vec!["--replay".to_owned(), file.display().to_string()], args.mutation.flags()].concat();
+        let mut flags = [vec!["--replay".to_owned(), file.display().to_string()], args.mutation.flags()].concat();
+        flags.extend(args.ignore_marks.then(|| "--ignore-marks".to_owned()));
         Ok(SeedRun { seed: Regression::read(file)?.plan.swarm.seed, flags })
     });
     runs.collect()

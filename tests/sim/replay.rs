@@ -22,7 +22,7 @@ pub fn run(args: &Args, file: &Path) -> io::Result<Verdict> {
             .stderr(Stdio::inherit())
             .output()?;
         let verdict = Verdict::of(output.status);
-        if verdict != Verdict::Missed || attempt == attempts {
+        if verdict != Verdict::Missed || attempt == attempts || args.ignore_marks {
             break (verdict, output);
         }
         attempt += 1;
@@ -33,11 +33,12 @@ pub fn run(args: &Args, file: &Path) -> io::Result<Verdict> {
         match verdict {
             Verdict::Passed => println!("{file} has reached its marks in attempt {attempt} of {attempts}"),
             Verdict::Failed => println!("{file} FAILED in attempt {attempt}; it was recorded for this bug: {what}"),
+            Verdict::Missed if args.ignore_marks => println!("{file} has kept the guarantees"),
             Verdict::Missed => println!(
                 "{file} FAILED: none of {attempts} attempts has reached its marks. Record it again from a seed that \
                  reaches them; it was recorded for this bug: {what}"
             ),
         }
     }
-    Ok(Verdict::passed_if(verdict == Verdict::Passed))
+    Ok(Verdict::passed_if(verdict == Verdict::Passed || (verdict == Verdict::Missed && args.ignore_marks)))
 }
