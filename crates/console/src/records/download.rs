@@ -71,8 +71,8 @@ impl Download {
         {
             let unavailable = |why| Problem::later(format!("Partition {partition} is unavailable: {why}"));
             let described = described.map_err(|error| unavailable(error.message))?;
-            if described.log_start < described.high_watermark {
-                let from = asked.from.unwrap_or(StartPosition::Offset(described.log_start));
+            if described.log_start_offset < described.high_watermark {
+                let from = asked.from.unwrap_or(StartPosition::Offset(described.log_start_offset));
                 unread.push_back(Unread { partition, from, end: described.high_watermark });
             }
         }

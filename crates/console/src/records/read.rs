@@ -151,7 +151,7 @@ impl RecordRequest {
         for (partition, described) in context.api().admin.describe_partitions(&context.caller, id, wanted).await? {
             match described {
                 Ok(it) => {
-                    let range = OffsetRange { start: it.log_start, end: it.high_watermark };
+                    let range = OffsetRange { start: it.log_start_offset, end: it.high_watermark };
                     ranges.insert((topic.to_owned(), partition), range);
                 }
                 Err(error) => unreadable.push((partition, error.message)),
