@@ -1,26 +1,16 @@
 """Jobs of a queue are neither lost nor mixed up by a restore, an unclean election, a reset, or a killed worker."""
 
 import base64
+import contextlib
+import json
 import os
 
 import confluent_kafka
 import pytest
 
-from backups import (
-    TIERED,
-    add_broker,
-    attempt,
-    create,
-    finding,
-    growing,
-    next_catalog,
-    replicas,
-    restore,
-    running,
-    values,
-)
+from backups import TIERED, attempt, create, finding, growing, next_catalog, restore, running, values
 from clients import Confluent, Record
-from cluster import SOON_S, until
+from cluster import SOON_S, combined_nodes, reserve_ports, run_command, until
 
 
 @pytest.fixture
@@ -54,12 +44,34 @@ def test_a_restore_has_the_dead_letters_that_its_offsets_have_passed(binary, buc
         assert values(new, "dlq.jobs") == ["failed"]
 
 
-def test_a_dead_letter_topic_gets_a_replica_on_a_broker_that_joins(binary, bucket, tmp_path):
+def test_a_dead_letter_topic_gets_a_replica_on_a_broker_that_joins_a_single_server(binary, tmp_path):
+    first, second, _ = combined_nodes(binary, tmp_path, reserve_ports(10)).values()
+    first.configure("controller", voters=first.config["controller"]["voters"][:1])
+    second.configure("node", roles=["broker"])
+    second.configure("broker", controllers=[first.config["controller"]["listen"]])
+
+    def command(*arguments):
+        return run_command(binary, *arguments, "-b", first.kafka)
+
+    def replicas():
+        return json.loads(command("topic", "describe", "dlq.jobs", "-o", "json"))["partitions"][0]["replicas"]
+
+    with contextlib.ExitStack() as started:
+        first.start()
+        started.callback(first.kill)
+        until("the server is ready", first.is_ready)
+        command("topic", "create", "jobs", "-p", 1)
+        command("queue", "create", "jobs", "-t", "jobs")
+        second.start()
+        started.callback(second.kill)
+        until("a second replica", lambda: second.check_running() or set(replicas()) == {1, 2})
+
+
+def test_a_queue_gets_its_dead_letter_topic_where_the_default_replication_factor_does_not_fit(binary, bucket, tmp_path):
     with growing(binary, tmp_path, 1, bucket) as cluster:
-        cluster.command("topic", "create", "jobs", "-p", 1)
+        cluster.command("topic", "create", "jobs", "-p", 1, "-r", 1)
         cluster.command("queue", "create", "jobs", "-t", "jobs")
-        add_broker(cluster)
-        until("a second replica", lambda: replicas(cluster, "dlq.jobs") == {1, 2})
+        assert cluster.describe("dlq.jobs")["partitions"][0]["replicas"] == [1]
 
 
 def test_a_redrive_notices_that_an_unclean_election_has_reused_offsets(binary, bucket, tmp_path):

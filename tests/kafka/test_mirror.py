@@ -326,7 +326,9 @@ def test_a_tiered_mirror_topic_is_read_from_the_bucket(source, cluster, mirror):
 
 def test_the_rate_limit_slows_the_copy_until_it_is_removed(source, cluster, mirror):
     topic, rate, record_bytes = create_topic(source, mirror.named("bulk")), 100_000, 10_000
-    Confluent(source.kafka).produce(topic, [Record(bytes(record_bytes))] * 1000, batch_bytes=2 * record_bytes)
+    # A retry without idempotence would add records, and the test waits for exactly 1,000.
+    config = {"batch_bytes": 2 * record_bytes, "enable.idempotence": True}
+    Confluent(source.kafka).produce(topic, [Record(bytes(record_bytes))] * 1000, **config)
     started = time.monotonic()
     mirror.run("create", "--max-rate", rate)
     [copied] = copied_to(

@@ -140,8 +140,7 @@ impl ConfigArgs {
             let mut others = set.clone();
             others.remove(DEAD_LETTER_TOPIC_KEY);
             admin.alter_group_configs(queue, alteration(&others, true)).await?;
-            let topic = dead_letter_topic(client, name, topics);
-            match admin.create_topic(if is_dry_run { topic.validate_only() } else { topic }).await {
+            match create_dead_letter_topic(client, name, topics, is_dry_run).await {
                 // A topic that the user may not see is missing from the metadata too.
                 Err(error) if error.code == ErrorCode::TopicNotAuthorized && is_kept => {}
                 Err(error) if error.code != ErrorCode::TopicAlreadyExists => return Err(error.into()),
@@ -183,15 +182,35 @@ pub struct ConfigChange<'a> {
     pub is_dry_run: bool,
 }
 
-/// Describes a dead-letter topic with one partition. It has as many replicas as `sources`, takes as large records,
-/// keeps them forever, and is in the bucket if one of them is.
-fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName]) -> NewTopic {
+/// Creates a dead-letter topic with as many replicas as `sources`. If they are on all brokers of a small cluster, it
+/// gets the default factor where that fits, and so follows the cluster's growth.
+async fn create_dead_letter_topic(
+    client: &Client,
+    name: &TopicName,
+    sources: &[TopicName],
+    is_dry_run: bool,
+) -> Result<(), AdminError> {
+    let create = async |replicas| {
+        let topic = dead_letter_topic(client, name, sources, replicas);
+        client.admin().create_topic(if is_dry_run { topic.validate_only() } else { topic }).await.map(drop)
+    };
+    let metadata = client.metadata();
+    let factors = sources.iter().filter_map(|name| Some(metadata.topic(name.as_str())?.replication_factor()));
+    let replicas = factors.max().unwrap_or(0);
+    if replicas == metadata.brokers().count() && replicas < DEFAULT_REPLICATION_FACTOR as usize {
+        match create(0).await {
+            Err(error) if error.code == ErrorCode::InvalidReplicationFactor => {}
+            created => return created,
+        }
+    }
+    create(u32::try_from(replicas).unwrap_or(0)).await
+}
+
+/// Describes a dead-letter topic with one partition. It takes as large records as `sources`, keeps them forever, and is
+/// in the bucket if one of them is.
+fn dead_letter_topic(client: &Client, name: &TopicName, sources: &[TopicName], replicas: u32) -> NewTopic {
     let metadata = client.metadata();
     let sources = || sources.iter().filter_map(|name| metadata.topic(name.as_str()));
-    let replicas = sources().map(|topic| topic.replication_factor()).max().unwrap_or(0);
-    // The default factor, 0, follows the growth of a small cluster.
-    let is_capped = replicas == metadata.brokers().count() && replicas < DEFAULT_REPLICATION_FACTOR as usize;
-    let replicas = if is_capped { 0 } else { u32::try_from(replicas).unwrap_or(0) };
     let topic = NewTopic::new(name.as_str(), 1, replicas).config(ACCEPTS_DEAD_LETTERS_KEY, "true");
     let largest = sources().map(|topic| topic.batch_bytes_max() as u64).max().unwrap_or(0);
     let bytes_max = (largest + ADDED_HEADERS_BYTES).min(BATCH_BYTES_MAX.into());
