@@ -27,7 +27,7 @@ impl GroupShard {
 
     /// Returns the record for the topics that a classic group begins to read with its new assignment.
     pub(super) fn note_classic_topics(&self, id: &GroupId) -> Vec<CoordinatorRecord> {
-        let before = self.group(id);
+        let before = self.groups.copy_of(id);
         let mut after = before.clone();
         for topic in self.classic_topics(id) {
             after.first_partitions.entry(topic).or_insert_with(|| partition_count(&self.topics, topic));
@@ -44,7 +44,7 @@ impl GroupShard {
         if !group.has_topics_to_note(id, committed) || self.topics.feature_level() < FeatureLevel::V0_8 {
             return Vec::new();
         }
-        let before = self.group(id);
+        let before = self.groups.copy_of(id);
         let mut after = before.clone();
         for tp in committed {
             after.first_partitions.entry(tp.topic).or_insert_with(|| partition_count(&self.topics, tp.topic));

@@ -14,10 +14,6 @@ use crate::CoordinatorRecord;
 use crate::assignor::SHARE_ASSIGNOR;
 
 impl GroupShard {
-    pub(super) fn find_group(&self, id: &GroupId) -> Result<&ReplayedGroup, Error> {
-        self.groups.get(id).ok_or_else(|| Error::UnknownGroup(id.clone()))
-    }
-
     /// Returns all groups in the order of their ids.
     pub(super) fn list(&self) -> Vec<ListedGroup> {
         let kept = self.groups.iter().filter(|(id, _)| !self.classic.contains_key(*id));
@@ -39,7 +35,7 @@ impl GroupShard {
         if let Some(classic) = self.classic.get(id) {
             return Ok(classic.described(id, &self.topics));
         }
-        let entry = self.find_group(id)?;
+        let entry = self.groups.find(id)?;
         if let Some(stored) = &entry.classic {
             return Ok(ClassicGroup::new(entry.group.epoch, Some(stored)).described(id, &self.topics));
         }
@@ -73,7 +69,7 @@ impl GroupShard {
         id: &GroupId,
         partitions: &[TopicPartition],
     ) -> Result<Vec<CoordinatorRecord>, Error> {
-        let entry = self.find_group(id)?;
+        let entry = self.groups.find(id)?;
         let subscribed = entry.group.subscribed_partitions(&self.topics);
         if partitions.iter().any(|tp| subscribed.values().any(|wanted| wanted.contains(tp))) {
             return Err(Error::SubscribedToTopic(id.clone()));
@@ -99,7 +95,7 @@ impl GroupShard {
         let is_live = self.classic.get(id).is_some_and(ClassicGroup::has_members);
         let entry = match self.groups.get(id) {
             None if is_live => return Err(Error::NonEmpty(id.clone())),
-            _ => self.find_group(id)?,
+            _ => self.groups.find(id)?,
         };
         if is_live || entry.has_members() || !entry.pending.is_empty() {
             return Err(Error::NonEmpty(id.clone()));

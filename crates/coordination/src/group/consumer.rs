@@ -56,7 +56,7 @@ impl GroupShard {
     ) -> Result<(HeartbeatReply, Vec<CoordinatorRecord>), Error> {
         let id = request.group.clone();
         let member = request.member.clone();
-        let before = self.group(&id);
+        let before = self.groups.copy_of(&id);
         let joins = request.epoch == MemberEpoch::FIRST;
         let mut after = if joins { self.with_classic_members(now, &id, &before)? } else { before.clone() };
         if after.members.get(&member).is_some_and(|known| known.classic.is_some()) {

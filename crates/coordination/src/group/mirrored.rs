@@ -140,7 +140,7 @@ impl GroupShard {
         let entry = self.groups.get(id).unwrap_or(&nothing);
         let at_source: BTreeSet<TopicPartition> = offsets.iter().map(CopiedOffset::tp).collect();
         offsets.retain(|copied| target.takes(copied) && !entry.is_pending(&copied.tp()));
-        offsets.iter().try_for_each(|copied| self.check_partition(copied.tp()))?;
+        offsets.iter().try_for_each(|copied| self.topics.check_partition(copied.tp()))?;
         let has_moved = !moves_in.is_empty();
         let mark = |copied: &CopiedOffset| {
             let last_copy = has_moved.then_some(copied.offset);
@@ -169,7 +169,7 @@ impl GroupShard {
             let starts = offsets.iter().map(|copied| (copied.tp(), copied.offset));
             let starts: Vec<_> = starts.filter(|(tp, start)| target.offsets.get(tp) != Some(start)).collect();
             if !starts.is_empty() {
-                records.extend(self.reset_share_offsets(id, starts)?.1);
+                records.extend(self.share_partitions().reset_offsets(id, starts)?.1);
             }
         } else {
             records.extend(offsets.into_iter().filter_map(|copied| self.changed_offset(now, id, copied)));

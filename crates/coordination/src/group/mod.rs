@@ -47,6 +47,7 @@ mod offsets;
 mod progress;
 mod reconcile;
 mod record;
+mod replayed;
 mod request;
 mod shard;
 mod share;

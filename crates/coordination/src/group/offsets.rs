@@ -12,7 +12,7 @@ use super::request::Unstable;
 use super::shard::GroupShard;
 use super::state::ReplayedGroup;
 use super::{CommittedOffset, Error, OffsetCommit, OffsetsInTransaction, Request, Response, record};
-use crate::{Now, TopicInfo, Write};
+use crate::{Now, TopicInfo, Topics, Write};
 
 /// The member that sends a request, with the epoch that it states. `None`: the sender is not a member.
 type StatedMember = Option<(MemberId, MemberEpoch)>;
@@ -92,17 +92,10 @@ impl GroupShard {
     }
 
     fn check_offset(&self, commit: &OffsetCommit) -> Result<(), Error> {
-        self.check_partition(commit.partition)?;
+        self.topics.check_partition(commit.partition)?;
         let length = commit.metadata.len();
         let max = self.config.metadata_bytes_max;
         if length > max { Err(Error::MetadataTooLarge { length, max }) } else { Ok(()) }
-    }
-
-    /// Fails if this broker does not know the partition. Its topic may be too new for that, and state that was stored
-    /// now would be removed like that of deleted topics.
-    pub(super) fn check_partition(&self, tp: TopicPartition) -> Result<(), Error> {
-        let topic = self.topics.get(tp.topic).ok_or(Error::UnknownTopic(tp.topic))?;
-        if tp.partition.get() < topic.partitions() { Ok(()) } else { Err(Error::UnknownPartition(tp)) }
     }
 
     /// Returns the committed offsets of these partitions. `None`: of all partitions that have one. The response then
@@ -136,6 +129,15 @@ impl GroupShard {
         let partitions = partitions.unwrap_or_else(|| entry.partitions());
         let found = partitions.into_iter().map(|tp| (tp, entry.fetch(&tp, require_stable))).collect();
         Ok(Response::Offsets { found, added_later, empty_starts, without_start })
+    }
+}
+
+impl Topics {
+    /// Fails if this broker does not know the partition. Its topic may be too new for that, and state that was stored
+    /// now would be removed like that of deleted topics.
+    pub(super) fn check_partition(&self, tp: TopicPartition) -> Result<(), Error> {
+        let topic = self.get(tp.topic).ok_or(Error::UnknownTopic(tp.topic))?;
+        if tp.partition.get() < topic.partitions() { Ok(()) } else { Err(Error::UnknownPartition(tp)) }
     }
 }
 

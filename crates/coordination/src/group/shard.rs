@@ -2,7 +2,6 @@
 //! the code of the group's protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_types::reach::{self, Mark};
@@ -12,8 +11,9 @@ use super::classic::{ClassicEffects, ClassicGroup, ClassicOperation};
 use super::history::MemberHistory;
 use super::hold::Holds;
 use super::record::{self, Change};
-use super::size::{self, Part};
-use super::state::{Group, PendingOffset, ReplayedGroup};
+use super::replayed::ReplayedGroups;
+use super::size;
+use super::state::Group;
 use super::subscription::CompiledPatterns;
 use super::timers::{GroupTimers, Timer};
 use super::{Action, Error, GroupConfig, JoinRequest, Request, Response};
@@ -34,8 +34,7 @@ const CONNECTIONS_RETENTION: Duration = Duration::from_secs(3600);
 #[derive(Debug, Clone)]
 pub struct GroupShard {
     pub(super) config: GroupConfig,
-    /// The state of each group, as its records have it. Only replay changes this map.
-    pub(super) groups: BTreeMap<GroupId, ReplayedGroup>,
+    pub(super) groups: ReplayedGroups,
     /// Classic groups that have members or promised member ids, with the state that a failover loses.
     pub(super) classic: BTreeMap<GroupId, ClassicGroup>,
     /// The groups in `classic` that are not in `groups`. A classic group has no record before its first generation.
@@ -51,8 +50,6 @@ pub struct GroupShard {
     pub(super) holds: Holds,
     /// When a heartbeat has last caused a write: see [`GroupConfig::lease_period`].
     pub(super) lease_renewed_at: Option<Duration>,
-    /// The number of records in the stored windows of all share groups.
-    pub(super) share_records: usize,
     pub(super) creators: Creators,
     /// The bytes with which [`Self::resize_classic`] has charged each group.
     pub(super) classic_bytes: BTreeMap<GroupId, usize>,
@@ -79,7 +76,7 @@ impl GroupShard {
             creators: Creators::new(config.bytes_max),
             classic_bytes: BTreeMap::new(),
             config,
-            groups: BTreeMap::new(),
+            groups: ReplayedGroups::default(),
             classic: BTreeMap::new(),
             unrecorded_groups: BTreeSet::new(),
             topics: Topics::default(),
@@ -90,7 +87,6 @@ impl GroupShard {
             producer_connections: BTreeMap::new(),
             holds: Holds::default(),
             lease_renewed_at: None,
-            share_records: 0,
             next_retention: None,
             new_readers: BTreeSet::new(),
             last_foreign_write: None,
@@ -98,61 +94,25 @@ impl GroupShard {
     }
 
     #[cfg(test)]
-    pub(super) fn groups(&self) -> &BTreeMap<GroupId, ReplayedGroup> {
+    pub(super) fn groups(&self) -> &BTreeMap<GroupId, super::state::ReplayedGroup> {
         &self.groups
     }
 
-    pub(super) fn group(&self, id: &GroupId) -> Group {
-        self.groups.get(id).map(|entry| entry.group.clone()).unwrap_or_default()
-    }
-
     /// Applies the change of one record. `position` is the record's offset in the coordinator's log.
-    fn apply(&mut self, position: Offset, id: GroupId, change: Change, transaction_of: Option<ProducerIdentity>) {
+    fn apply(&mut self, position: Offset, id: GroupId, mut change: Change, transaction_of: Option<ProducerIdentity>) {
         if matches!(change, Change::Member(..) | Change::Target(..)) {
             self.holds.note_change(&id);
         }
-        let entry = self.groups.entry(id.clone()).or_default();
-        let part = Part::of(&change);
-        let bytes_before = entry.bytes_with(&part);
-        match (change, transaction_of) {
-            (Change::Group(value), _) => {
-                (entry.group.epoch, entry.group.empty_since) = value.unwrap_or_default();
+        let is_classic = matches!(change, Change::Classic(_));
+        if let Change::Classic(stored) = &mut change {
+            // If the live group is equal, its members are shared, so that their metadata is in memory only once.
+            let live = self.classic.get(&id).map(ClassicGroup::to_stored);
+            if live == *stored {
+                *stored = live;
             }
-            (Change::Classic(value), _) => {
-                // If the live group is equal, its members are shared, so that their metadata is in memory only once.
-                let live = self.classic.get(&id).map(ClassicGroup::to_stored);
-                entry.classic = if live == value { live } else { value };
-            }
-            (Change::FirstPartitions(value), _) => entry.group.first_partitions = value,
-            (Change::ShareGroup(names), _) => {
-                entry.group.is_share = names.is_some();
-                entry.group.topic_names = names.unwrap_or_default();
-            }
-            (Change::TopicNames(names), _) => entry.group.topic_names = names,
-            (Change::ShareState(tp, number, value), _) => {
-                self.share_records -= entry.share_records(tp);
-                entry.apply_share_record(tp, number, value);
-                self.share_records += entry.share_records(tp);
-            }
-            (Change::MirrorMark(tp, Some(mark)), _) => _ = entry.mirror_marks.insert(tp, mark),
-            (Change::MirrorMark(tp, None), _) => _ = entry.mirror_marks.remove(&tp),
-            (Change::EmptyStart(tp, Some(start)), _) => _ = entry.empty_starts.insert(tp, start),
-            (Change::EmptyStart(tp, None), _) => _ = entry.empty_starts.remove(&tp),
-            (Change::Member(member, Some(value)), _) => _ = entry.group.members.insert(member, Arc::new(*value)),
-            (Change::Member(member, None), _) => _ = entry.group.members.remove(&member),
-            (Change::Target(member, Some(value)), _) => _ = entry.group.target.insert(member, Arc::new(value)),
-            (Change::Target(member, None), _) => _ = entry.group.target.remove(&member),
-            (Change::Offset(tp, Some(committed)), Some(producer)) => {
-                let pending = PendingOffset { committed, position };
-                entry.pending.entry(producer.id).or_default().insert(tp, pending);
-            }
-            (Change::Offset(tp, value), _) => entry.set_offset(position, tp, value),
         }
-        self.creators.resize(id.as_str(), bytes_before, entry.bytes_with(&part));
-        if entry.is_blank() {
-            self.groups.remove(&id);
-        }
-        if matches!(part, Part::Classic) {
+        self.groups.apply(position, &id, change, transaction_of, &mut self.creators);
+        if is_classic {
             self.resize_classic(&id);
         }
         self.update_unrecorded(&id);
@@ -251,7 +211,7 @@ impl GroupShard {
             }
             Request::CountGroups => Ok((Response::Counted(self.count()), None)),
             Request::FindQueueStarts { topics, mirrored } => {
-                Ok((Response::QueueStarts(self.queue_starts(&topics, &mirrored)), None))
+                Ok((Response::QueueStarts(self.share_partitions().queue_starts(&topics, &mirrored)), None))
             }
             Request::DescribeProgress(group) => Ok((Response::Progress(self.progress(now, group.as_ref())?), None)),
             Request::ListGroups => Ok((Response::Groups(self.list()), None)),
@@ -320,7 +280,7 @@ impl GroupShard {
     /// knows them.
     fn topic_change_records(&self, before: Option<&Topics>) -> Vec<CoordinatorRecord> {
         let mut records = Vec::new();
-        for (id, entry) in &self.groups {
+        for (id, entry) in self.groups.iter() {
             let is_outdated = |group: &Group| {
                 group.has_other_partitions(&self.topics) || group.has_better_target(before, &self.topics)
             };
@@ -370,22 +330,9 @@ impl Shard for GroupShard {
     }
 
     fn replay_marker(&mut self, _: Offset, marker: EndMarker) {
-        for (id, entry) in &mut self.groups {
-            let Some(pending) = entry.pending.get(&marker.producer.id) else { continue };
-            let partitions: Vec<_> = pending.keys().copied().collect();
-            let bytes = |entry: &ReplayedGroup| {
-                let offsets: usize = partitions.iter().map(|tp| entry.offset_bytes(tp)).sum();
-                if entry.is_blank() { 0 } else { size::GROUP + offsets }
-            };
-            let before = bytes(entry);
-            entry.end_transaction(marker.producer.id, marker.commit);
-            self.creators.resize(id.as_str(), before, bytes(entry));
-            if marker.commit && entry.group.has_topics_to_note(id, &partitions) {
-                self.new_readers.insert(id.clone());
-            }
-        }
-        let removed: Vec<_> = self.groups.extract_if(.., |_, entry| entry.is_blank()).collect();
-        removed.iter().for_each(|(id, _)| self.update_unrecorded(id));
+        let ended = self.groups.end_transaction(marker, &mut self.creators);
+        self.new_readers.extend(ended.new_readers);
+        ended.removed.iter().for_each(|id| self.update_unrecorded(id));
     }
 
     fn set_last_foreign_write(&mut self, time: Duration) {
@@ -400,7 +347,7 @@ impl Shard for GroupShard {
         self.heartbeat_numbers = BTreeMap::new();
         self.holds = Holds::default();
         self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
-        for (id, entry) in &self.groups {
+        for (id, entry) in self.groups.iter() {
             for (member, known) in &entry.group.members {
                 // A session begins when the former coordinator has certainly stopped responding. The log tells when
                 // that was only for members whose heartbeats renew its lease. They still need time to find this
@@ -529,7 +476,7 @@ impl Shard for GroupShard {
             }
         }
         for (id, members) in gone {
-            let before = self.group(&id);
+            let before = self.groups.copy_of(&id);
             all.records.extend(self.remove_members(
                 now,
                 &id,

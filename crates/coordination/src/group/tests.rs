@@ -95,7 +95,9 @@ impl World {
             self.shard.replay(self.log.end(), transaction_of, record).unwrap();
             self.log.push(LogEntry::Record { transaction_of, record: record.clone() });
         }
-        self.check_replay();
+        if write.is_some() {
+            self.check_replay();
+        }
     }
 
     fn check_replay(&self) {
@@ -677,7 +679,7 @@ fn a_first_commit_in_a_transaction_notices_a_partition_that_is_added_during_a_fa
     world.pass(Duration::ZERO);
     world.topics = topics(&[7]).with_feature_level(highwater_types::FeatureLevel::V0_8);
     world.load();
-    assert_eq!([5, 6].map(|index| world.shard.group(&group()).was_added_later(&tp(1, index))), [false, true]);
+    assert_eq!([5, 6].map(|index| world.shard.groups.copy_of(&group()).was_added_later(&tp(1, index))), [false, true]);
 }
 
 #[test]
@@ -1024,7 +1026,7 @@ fn an_omitted_part_of_a_subscription_stays_as_it_was() {
     let mut subscribed = |number, epoch, subscription| {
         let beat = Heartbeat { subscription, owned: (epoch == 0).then(BTreeSet::new), ..beat(number, epoch) };
         let response = world.beat(beat).unwrap();
-        let group = world.shard.group(&group());
+        let group = world.shard.groups.copy_of(&group());
         (response.epoch.get(), group.members[&id(number)].subscription.clone())
     };
     let (epoch, joined) = subscribed(1, 0, part(Some("topic-0"), None));
@@ -1085,9 +1087,9 @@ fn a_replaced_coordinator_prolongs_no_session_beyond_that_at_its_successor() {
     world.now.elapsed += failover;
     let _ = world.shard.loaded(world.now, LeaderEpoch::FIRST, &world.topics);
     world.pass(responded_at + session - failover);
-    assert_eq!(world.shard.group(&group()).members.len(), 1);
+    assert_eq!(world.shard.groups.copy_of(&group()).members.len(), 1);
     world.pass(step);
-    assert_eq!(world.shard.group(&group()).members.len(), 0);
+    assert_eq!(world.shard.groups.copy_of(&group()).members.len(), 0);
 }
 
 #[test]

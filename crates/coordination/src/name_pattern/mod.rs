@@ -191,7 +191,8 @@ mod tests {
         )) {
             let pattern = parts.concat();
             if let Ok(translated) = translate(&pattern) {
-                let compiled = Regex::new(&translated);
+                // The syntax is checked before the size, so this limit only saves the time to compile the pattern.
+                let compiled = RegexBuilder::new(&translated).size_limit(0).build();
                 let is_valid = !matches!(compiled, Err(regex::Error::Syntax(_)));
                 prop_assert!(is_valid, "{} became {}: {:?}", pattern, translated, compiled);
             }

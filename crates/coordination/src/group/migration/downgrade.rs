@@ -18,7 +18,7 @@ impl GroupShard {
     /// Returns the last KIP-848 member of the group if the sender of this join replaces it. That is so if both have the
     /// same instance id, and the KIP-848 member has left temporarily.
     pub(in super::super) fn last_member_replaced_by(&self, request: &JoinRequest) -> Option<MemberId> {
-        let group = self.group(&request.group);
+        let group = self.groups.copy_of(&request.group);
         let instance = request.instance.as_ref().filter(|_| request.member.is_none())?;
         let mut others = group.members.iter().filter(|(_, member)| member.classic.is_none());
         let (last, known) = others.next().filter(|_| others.next().is_none())?;
@@ -33,7 +33,7 @@ impl GroupShard {
         id: &GroupId,
         last: &MemberId,
     ) -> Vec<CoordinatorRecord> {
-        let before = self.group(id);
+        let before = self.groups.copy_of(id);
         let records = self.remove_members(now, id, &before, [(last, MemberChangeKind::Restarted)]);
         // The records of the removal have not been replayed yet, and they raise the epoch by one.
         self.classic.entry(id.clone()).or_insert_with(|| ClassicGroup::new(before.epoch + 1, None));

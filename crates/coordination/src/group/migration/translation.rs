@@ -66,7 +66,7 @@ impl GroupShard {
 
     fn translated_join(&mut self, now: Now, mut request: JoinRequest) -> Translated {
         let id = request.group.clone();
-        let before = self.group(&id);
+        let before = self.groups.copy_of(&id);
         let subscription = self.check_join(&before, &request)?;
         if request.rebalance_timeout.is_zero() {
             request.rebalance_timeout = request.session_timeout;
@@ -197,7 +197,7 @@ impl GroupShard {
     }
 
     fn translated_sync(&mut self, now: Now, request: &SyncRequest) -> Translated {
-        let group = self.group(&request.group);
+        let group = self.groups.copy_of(&request.group);
         let known = group.classic_member_in_generation(
             &request.group,
             &request.member,
@@ -236,7 +236,7 @@ impl GroupShard {
         generation: Generation,
         instance: Option<&InstanceId>,
     ) -> Translated {
-        let group = self.group(id);
+        let group = self.groups.copy_of(id);
         let known = group.classic_member_in_generation(id, member, generation, instance)?;
         self.restart_classic_session(now, id, member, known);
         let is_behind = known.epoch.get() != group.epoch || !known.revoking.is_empty();
@@ -254,7 +254,7 @@ impl GroupShard {
         id: &GroupId,
         members: Vec<LeavingMember>,
     ) -> (Response, Vec<CoordinatorRecord>) {
-        let before = self.group(id);
+        let before = self.groups.copy_of(id);
         let mut gone: BTreeSet<MemberId> = BTreeSet::new();
         let mut left = Vec::with_capacity(members.len());
         for request in members {

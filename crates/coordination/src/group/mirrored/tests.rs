@@ -65,7 +65,8 @@ fn m3_copies_follow_the_source_until_the_last_one_also_across_a_new_coordinator(
 fn a_queue_holds_mirrored_records_once_it_has_moved_or_the_topic_is_promoted() {
     let topic = topic(7, false);
     let starts = |world: &World, mirrored: &[TopicId]| {
-        let starts = world.shard.queue_starts(&[topic.id].into(), &mirrored.iter().copied().collect());
+        let starts =
+            world.shard.share_partitions().queue_starts(&[topic.id].into(), &mirrored.iter().copied().collect());
         starts.into_values().map(Offset::get).collect::<Vec<_>>()
     };
     let mut world = World::new();

@@ -37,9 +37,9 @@ impl GroupShard {
         };
         let joins = request.epoch == MemberEpoch::FIRST;
         if !joins {
-            self.find_group(id)?.group.find_member(id, member, None)?;
+            self.groups.find(id)?.group.find_member(id, member, None)?;
         }
-        let (before, mut after) = self.share_group(id);
+        let (before, mut after) = self.groups.share_group(id);
         if request.epoch == MemberEpoch::LEAVE {
             let records = self.remove_members(now, id, &before, [(member, MemberChangeKind::Left)]);
             return Ok((reply(request.epoch, None), records));

@@ -18,14 +18,16 @@ mod topic_names;
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::share::{QueueStatus, ShareConfig};
-use highwater_types::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, PartitionId, TopicId, TopicPartition};
+use highwater_types::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicId, TopicPartition};
 
+use self::partitions::SharePartitions;
 pub(super) use self::stored::{ShareRecord, StoredSharePartition};
+use super::replayed::ReplayedGroups;
 use super::shard::GroupShard;
-use super::state::{Group, ReplayedGroup};
+use super::state::Group;
 use super::{Error, Heartbeat, HeartbeatReply, OffsetsCopy, Request};
 use crate::share::{Save, StoredWindow, WindowUsage};
-use crate::{CoordinatorRecord, Now, TopicInfo};
+use crate::{CoordinatorRecord, Now};
 
 /// A request about one share group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,53 +144,37 @@ impl GroupShard {
         if is_share(group) { Err(Error::IsShareGroup(group.clone())) } else { Ok(()) }
     }
 
+    pub(super) fn share_partitions(&self) -> SharePartitions<'_> {
+        SharePartitions::new(&self.groups, &self.topics)
+    }
+
     /// Handles a request that has passed [`check_group_type`](Self::check_group_type).
     pub(super) fn handle_share(&mut self, now: Now, id: &GroupId, request: ShareRequest) -> Handled {
         match request {
             ShareRequest::Heartbeat { heartbeat, config } => self.share_heartbeat(now, &heartbeat, &config),
             ShareRequest::ListMembers => {
-                Ok((ShareResponse::Members(self.find_group(id)?.group.members.keys().cloned().collect()), Vec::new()))
+                Ok((ShareResponse::Members(self.groups.find(id)?.group.members.keys().cloned().collect()), Vec::new()))
             }
-            ShareRequest::Open(open) => self.open_share_partition(id, open),
-            ShareRequest::Save { partition, token, save } => self.save_share_partition(id, partition, token, save),
+            ShareRequest::Open(open) => self.share_partitions().open(id, open),
+            ShareRequest::Save { partition, token, save } => self.share_partitions().save(id, partition, token, save),
             ShareRequest::ResetOffsets(offsets) => {
                 let marks = self.moved_marks(id, offsets.iter().map(|(tp, _)| *tp));
-                self.reset_share_offsets(id, offsets).map(|(response, records)| (response, [records, marks].concat()))
+                self.share_partitions()
+                    .reset_offsets(id, offsets)
+                    .map(|(response, records)| (response, [records, marks].concat()))
             }
-            ShareRequest::DeleteOffsets(topics) => self.delete_share_offsets(id, &topics),
+            ShareRequest::DeleteOffsets(topics) => self.share_partitions().delete_offsets(id, &topics),
             ShareRequest::Describe { config, log_starts } => {
-                Ok((self.describe_share(now, id, &config, &log_starts)?, Vec::new()))
+                Ok((self.share_partitions().describe(now, id, &config, &log_starts)?, Vec::new()))
             }
         }
     }
+}
 
-    fn describe_share(
-        &self,
-        now: Now,
-        id: &GroupId,
-        config: &ShareConfig,
-        log_starts: &BTreeMap<TopicPartition, Offset>,
-    ) -> Result<ShareResponse, Error> {
-        let ReplayedGroup { group, shares, .. } = self.find_group(id)?;
-        let mut partitions = BTreeMap::new();
-        // Partitions that were added later begin at their start, so their records wait although they have no state yet.
-        for (topic, first) in &group.first_partitions {
-            let added = *first..self.topics.get(*topic).map_or(0, TopicInfo::partitions);
-            partitions
-                .extend(added.map(|index| (TopicPartition::new(*topic, PartitionId::new(index)), Default::default())));
-        }
-        let without_state = partitions.keys().copied().filter(|tp| !shares.contains_key(tp)).collect();
-        for (tp, stored) in shares {
-            let log_start = log_starts.get(tp).copied().unwrap_or(Offset::ZERO);
-            let status = stored.window.status(config, log_start, |id| group.members.contains_key(id), now.wall);
-            partitions.insert(*tp, (stored.token(), status));
-        }
-        Ok(ShareResponse::Described { members: group.members.keys().cloned().collect(), partitions, without_state })
-    }
-
+impl ReplayedGroups {
     /// Returns the group as it is, and as a share group. They differ only if it does not exist yet.
     fn share_group(&self, id: &GroupId) -> (Group, Group) {
-        let before = self.group(id);
+        let before = self.copy_of(id);
         (before.clone(), Group { is_share: true, ..before })
     }
 }

@@ -1,25 +1,37 @@
-//! Opens, saves, resets and deletes the stored state of share-partitions.
+//! Opens, saves, describes, resets and deletes the stored state of share-partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::mutation::{self, Mutation};
+use highwater_types::share::ShareConfig;
 use highwater_types::{GroupId, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 
 use super::stored::Owner;
 use super::{Handled, OpenSharePartition, ShareResponse, StoredSharePartition};
-use crate::group::shard::GroupShard;
+use crate::group::replayed::ReplayedGroups;
 use crate::group::state::ReplayedGroup;
 use crate::group::{Error, record};
-use crate::share::{Save, StoredWindow, WindowUsage};
-use crate::{CoordinatorRecord, TopicInfo};
+use crate::share::{Save, StoredWindow};
+use crate::{CoordinatorRecord, Now, TopicInfo, Topics};
 
-impl GroupShard {
+/// The share-partitions of one shard. It returns the records of each change, and can't reach members' sessions or
+/// consumer groups' rebalances.
+pub(in crate::group) struct SharePartitions<'a> {
+    groups: &'a ReplayedGroups,
+    topics: &'a Topics,
+}
+
+impl<'a> SharePartitions<'a> {
+    pub(super) fn new(groups: &'a ReplayedGroups, topics: &'a Topics) -> Self {
+        Self { groups, topics }
+    }
+
     /// Makes the leader the owner. If the partition has no state yet, stores its start offset now: otherwise a group
     /// with `latest` would skip records when its leader changes before the first acknowledgement.
-    pub(super) fn open_share_partition(&self, id: &GroupId, open: OpenSharePartition) -> Handled {
+    pub(super) fn open(&self, id: &GroupId, open: OpenSharePartition) -> Handled {
         let OpenSharePartition { partition, leader_epoch, token, .. } = open;
-        let entry = self.find_group(id)?;
-        self.check_partition(partition)?;
+        let entry = self.groups.find(id)?;
+        self.topics.check_partition(partition)?;
         let owner = Some(Owner { leader_epoch, token, sequence: 0 });
         let stored = entry.shares.get(&partition);
         if let Some(current) = stored.and_then(|stored| stored.owner).map(|owner| owner.leader_epoch)
@@ -37,7 +49,7 @@ impl GroupShard {
                 (window.clone(), StoredSharePartition::snapshot(stored, id, partition, owner, window))
             }
         };
-        Ok((ShareResponse::Opened { window, usage: self.window_usage(id) }, vec![record]))
+        Ok((ShareResponse::Opened { window, usage: self.groups.window_usage(id) }, vec![record]))
     }
 
     /// Returns the lowest offset that a queue has not finished, for each partition of `topics` that a queue reads. A
@@ -73,16 +85,11 @@ impl GroupShard {
         starts
     }
 
-    fn window_usage(&self, id: &GroupId) -> WindowUsage {
-        let partitions = self.groups.get(id).into_iter().flat_map(|entry| entry.shares.values());
-        WindowUsage { of_group: partitions.map(|stored| stored.window.records.len()).sum(), total: self.share_records }
-    }
-
-    pub(super) fn save_share_partition(&self, id: &GroupId, tp: TopicPartition, token: u64, save: Save) -> Handled {
+    pub(super) fn save(&self, id: &GroupId, tp: TopicPartition, token: u64, save: Save) -> Handled {
         let not_owner = || Error::NotShareOwner { group: id.clone(), partition: tp };
         let stored = self.groups.get(id).and_then(|entry| entry.shares.get(&tp)).ok_or_else(not_owner)?;
         let owner = stored.owner.filter(|owner| owner.token == token).ok_or_else(not_owner)?;
-        let response = ShareResponse::Saved { usage: self.window_usage(id) };
+        let response = ShareResponse::Saved { usage: self.groups.window_usage(id) };
         let (owner, change) = match save.change {
             _ if save.sequence <= owner.sequence => return Ok((response, Vec::new())),
             Some(change) if save.sequence == owner.sequence + 1 => (Owner { sequence: save.sequence, ..owner }, change),
@@ -92,12 +99,8 @@ impl GroupShard {
         Ok((response, vec![stored.record(id, tp, Some(owner), change)]))
     }
 
-    pub(in crate::group) fn reset_share_offsets(
-        &self,
-        id: &GroupId,
-        offsets: Vec<(TopicPartition, Offset)>,
-    ) -> Handled {
-        let (before, mut after) = self.share_group(id);
+    pub(in crate::group) fn reset_offsets(&self, id: &GroupId, offsets: Vec<(TopicPartition, Offset)>) -> Handled {
+        let (before, mut after) = self.groups.share_group(id);
         if !before.members.is_empty() {
             return Err(Error::NonEmpty(id.clone()));
         }
@@ -105,7 +108,7 @@ impl GroupShard {
         let mut results = Vec::with_capacity(offsets.len());
         for (tp, start) in offsets {
             let checked =
-                if start < Offset::ZERO { Err(Error::NegativeOffset(start)) } else { self.check_partition(tp) };
+                if start < Offset::ZERO { Err(Error::NegativeOffset(start)) } else { self.topics.check_partition(tp) };
             if checked.is_ok() {
                 let partitions = self.topics.get(tp.topic).map_or(0, TopicInfo::partitions);
                 after.first_partitions.entry(tp.topic).or_insert(partitions);
@@ -113,7 +116,7 @@ impl GroupShard {
             }
             results.push((tp, checked));
         }
-        after.remember_topic_names(&self.topics);
+        after.remember_topic_names(self.topics);
         let mut records = record::changes(id, &before, &after);
         records.extend(starts.into_iter().map(|(tp, start)| {
             let stored = self.groups.get(id).and_then(|entry| entry.shares.get(&tp));
@@ -122,8 +125,32 @@ impl GroupShard {
         Ok((ShareResponse::Reset(results), records))
     }
 
-    pub(super) fn delete_share_offsets(&self, id: &GroupId, topics: &[TopicId]) -> Handled {
-        let entry = self.find_group(id)?;
+    pub(super) fn describe(
+        &self,
+        now: Now,
+        id: &GroupId,
+        config: &ShareConfig,
+        log_starts: &BTreeMap<TopicPartition, Offset>,
+    ) -> Result<ShareResponse, Error> {
+        let ReplayedGroup { group, shares, .. } = self.groups.find(id)?;
+        let mut partitions = BTreeMap::new();
+        // Partitions that were added later begin at their start, so their records wait although they have no state yet.
+        for (topic, first) in &group.first_partitions {
+            let added = *first..self.topics.get(*topic).map_or(0, TopicInfo::partitions);
+            partitions
+                .extend(added.map(|index| (TopicPartition::new(*topic, PartitionId::new(index)), Default::default())));
+        }
+        let without_state = partitions.keys().copied().filter(|tp| !shares.contains_key(tp)).collect();
+        for (tp, stored) in shares {
+            let log_start = log_starts.get(tp).copied().unwrap_or(Offset::ZERO);
+            let status = stored.window.status(config, log_start, |id| group.members.contains_key(id), now.wall);
+            partitions.insert(*tp, (stored.token(), status));
+        }
+        Ok(ShareResponse::Described { members: group.members.keys().cloned().collect(), partitions, without_state })
+    }
+
+    pub(super) fn delete_offsets(&self, id: &GroupId, topics: &[TopicId]) -> Handled {
+        let entry = self.groups.find(id)?;
         if entry.has_members() {
             return Err(Error::NonEmpty(id.clone()));
         }

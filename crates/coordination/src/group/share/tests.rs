@@ -207,7 +207,11 @@ fn a_queue_that_begins_at_the_earliest_record_holds_the_partitions_that_it_has_n
         let mut world = World::new();
         let config = Box::new(ShareConfig { start: Some(start), ..ShareConfig::default() });
         world.share(ShareRequest::Heartbeat { heartbeat: Box::new(joining(0)), config }).unwrap();
-        assert_eq!(world.shard.queue_starts(&[TopicId::from_u128(1)].into(), &[].into()).len(), held, "{start:?}");
+        assert_eq!(
+            world.shard.share_partitions().queue_starts(&[TopicId::from_u128(1)].into(), &[].into()).len(),
+            held,
+            "{start:?}"
+        );
     }
 }
 
@@ -257,7 +261,7 @@ proptest! {
             expected.apply(change.clone());
             world.save(9, sequence, change).unwrap();
             prop_assert_eq!(world.window(), &expected);
-            prop_assert_eq!(world.shard.share_records, expected.records.len());
+            prop_assert_eq!(world.shard.groups.window_usage(&group()).total, expected.records.len());
         }
         if deletes_topic {
             world.share(ShareRequest::DeleteOffsets(vec![TopicId::from_u128(1)])).unwrap();

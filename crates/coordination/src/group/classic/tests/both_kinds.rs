@@ -364,8 +364,8 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// P5, T38 and T40 for both protocols together. `World::take` compares the live state with the replayed state after
-    /// each step.
+    /// P5, T38 and T40 for both protocols together. `World` compares the live state with the replayed state whenever
+    /// the coordinator moves.
     #[test]
     fn p5_a_partition_has_one_owner_among_members_of_both_protocols_and_the_group_settles(
         is_cooperative in any::<bool>(), steps in proptest::collection::vec(step(), 1..150),
@@ -395,5 +395,6 @@ proptest! {
         let everything = model.partitions as usize;
         // The leader of a classic group does not notice new partitions in this model.
         prop_assert!(living.is_empty() || owned == everything || expected == "Stable", "{} of {}", owned, everything);
+        model.world.load();
     }
 }

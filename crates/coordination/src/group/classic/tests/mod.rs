@@ -133,7 +133,6 @@ impl World {
     }
 
     fn apply_effects(&mut self, effects: crate::Effects<Response, Error, Action>) {
-        let is_written = effects.write.is_some();
         for record in effects.write.iter().flat_map(|write| &write.records) {
             self.shard.replay(Offset::ZERO, None, record).unwrap();
             self.log.push(record.clone());
@@ -144,9 +143,6 @@ impl World {
                 "{request_id:?} gets two responses, or was never sent: {reply:?}"
             );
             self.replies.insert(request_id, reply);
-        }
-        if is_written {
-            assert_eq!(self.replayed().groups(), self.shard.groups(), "the live state differs from the replayed state");
         }
         assert_eq!(self.shard.group_count(), self.shard.list().len(), "the count of groups differs from their list");
         for (id, live) in &self.shard.classic {
@@ -177,7 +173,9 @@ impl World {
         let log = InMemoryLog::from_records(&self.log);
         let mut compacted = GroupShard::new(self.config.clone());
         log.compacted(log.end()).replay(&mut compacted);
-        assert_eq!(compacted.groups(), self.replayed().groups(), "the compacted log gives another state");
+        let replayed = self.replayed();
+        assert_eq!(self.shard.groups(), replayed.groups(), "the live state differs from the replayed state");
+        assert_eq!(compacted.groups(), replayed.groups(), "the compacted log gives another state");
         self.shard = compacted;
         self.waiting.clear();
         let effects = self.shard.loaded(self.now, LeaderEpoch::FIRST, &self.topics);

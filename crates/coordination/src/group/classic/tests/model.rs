@@ -294,8 +294,8 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// `World::take` compares the live state with the replayed state after each step, and checks that each request gets
-    /// exactly one response.
+    /// `World` compares the live state with the replayed state whenever the coordinator moves, and checks that each
+    /// request gets exactly one response.
     #[test]
     fn a_generation_has_one_leader_one_protocol_and_one_assignment_and_the_group_settles(
         steps in proptest::collection::vec(step(), 1..200),
@@ -328,5 +328,6 @@ proptest! {
         }
         let members = model.world.shard.classic.get(&group()).map_or(0, |live| live.members.len());
         prop_assert_eq!(members, living.len());
+        model.world.load();
     }
 }

@@ -179,9 +179,9 @@ fn an_empty_group_notices_a_topic_that_is_created_again_during_a_failover() {
 #[test]
 fn topic_names_are_stored_once_the_upgrade_is_finalized_and_are_deleted_with_the_offsets() {
     let mut world = with_stopped_consumer("classic", FeatureLevel::INITIAL);
-    assert!(world.shard.group(&group()).topic_names.is_empty());
+    assert!(world.shard.groups.copy_of(&group()).topic_names.is_empty());
     world.change_topics(topic_of(4).with_feature_level(FeatureLevel::V0_8));
-    assert_eq!(world.shard.group(&group()).topic_names.len(), 1);
+    assert_eq!(world.shard.groups.copy_of(&group()).topic_names.len(), 1);
     world.ask(Request::DeleteOffsets { group: group(), partitions: vec![tp(0)] }).unwrap();
     world.load();
     assert_eq!(world.added_later(), []);
