@@ -5,15 +5,17 @@ set shell := ["bash", "-euo", "pipefail", "-c"]
 
 target := env("CARGO_TARGET_DIR", "target")
 binary := target / "release/highwater"
+# The build on which the recipes with real clients run: `release`, or `debug` for the one that the Rust tests have.
+profile := env("HIGHWATER_PROFILE", "release")
+server := target / profile / "highwater"
 simulator := target / "sim/highwater-sim"
 # The description of a deliberate bug. It is in every binary that has the bugs compiled in.
 bug_description := "a batch that a producer sends again is appended again"
 
-# Advance this with each change of the product. CI then runs new seeds, and a failure can still be reproduced.
-# `.ci/run nightly` sets FIRST_SEED instead. Recipes append up to six zeros, so the number has at most 12 digits.
+# `.ci/run nightly` draws a new FIRST_SEED each time. Recipes append up to six zeros, so it has at most 12 digits.
 first_seed := env("FIRST_SEED", "99700")
 
-# The property tests draw their cases from this seed, for the same reason. `cargo test` alone always uses the seed 1.
+# The property tests draw their cases from this seed too. `cargo test` alone always uses the seed 1.
 export PROPTEST_RNG_SEED := env("PROPTEST_RNG_SEED", first_seed)
 
 # macOS 11 is the first with `pwritev`. Without this variable maturin would set its own, and so cause a second build.
@@ -26,6 +28,10 @@ help:
 # Everything that a change must pass
 ci:
     .ci/run
+
+# The tests that need the production binary, or take too long on a debug build
+production:
+    .ci/run production
 
 # The slow checks, with new seeds; goes on after a failure
 nightly:
@@ -123,16 +129,19 @@ test *arguments:
 cargo-run:
     cargo run -- quickstart
 
+# Build the Rust tests, and with them the server and the simulator
+[group("debug build")]
+debug:
+    cargo test --workspace --locked --no-run
+
 # Run the Rust tests and the doctests, with the README's command
 [group("debug build")]
 cargo-test:
     cargo test --workspace
 
-# Simulate four new seeds, and each stored regression once; shares its build with the tests
+# Simulate each stored regression once
 [group("debug build")]
-simulation:
-    cargo test --workspace --locked --test simulation --no-run
-    "{{ target }}/debug/highwater-sim" --seeds 4 --seed {{ first_seed }}
+simulation: debug
     "{{ target }}/debug/highwater-sim" --regressions tests/sim/regressions --ignore-marks
 
 # Check that tests notice mutations of what has changed in the pure crates since `base`; needs cargo-mutants; not in CI
@@ -154,6 +163,10 @@ s3 server="minio":
 release:
     cargo build --release --locked -p highwater-cli
 
+[private]
+server:
+    @"{{ just_executable() }}" {{ profile }}
+
 # Build an archive, a Python wheel and the image for this machine, into target/dist
 [group("release binary")]
 dist: release
@@ -170,16 +183,16 @@ quickstart: release
     timeout 600 "{{ binary }}" quickstart
 
 # Run the code blocks of the README and of the guides
-[group("release binary")]
-code-blocks: release
+[group("real clients")]
+code-blocks: server
     cargo build --workspace --locked --example readme --example queue
-    timeout 600 python3 tests/docs/run.py "{{ binary }}"
+    timeout 600 python3 tests/docs/run.py "{{ server }}"
 
 # Stage each incident of docs/runbooks, and resolve it with the commands of its runbook; needs jq
-[group("release binary")]
+[group("real clients")]
 [positional-arguments]
-runbooks *arguments: release
-    timeout 900 python3 tests/docs/runbooks.py "{{ binary }}" "$@"
+runbooks *arguments: server
+    timeout 900 python3 tests/docs/runbooks.py "{{ server }}" "$@"
 
 # Test the image, Compose under faults, and the code blocks that need Docker; skipped if no Docker engine runs
 [group("release binary")]
@@ -187,9 +200,9 @@ containers: release
     timeout 1500 tests/containers/run.sh "{{ binary }}"
 
 # Lint the files in deploy/
-[group("release binary")]
-deploy: release
-    timeout 900 tests/deploy/check.sh "{{ binary }}"
+[group("real clients")]
+deploy: server
+    timeout 900 tests/deploy/check.sh "{{ server }}"
 
 # Lint the Helm chart, and install it on a real Kubernetes; skipped if this machine can't run one
 [group("release binary")]
@@ -197,21 +210,26 @@ chart: release
     timeout 900 tests/kubernetes/run.sh "{{ binary }}"
 
 # Open the console in Chromium
-[group("release binary")]
-console: release
-    timeout 600 tests/console/run.sh "{{ binary }}"
+[group("real clients")]
+console: server
+    timeout 600 tests/console/run.sh "{{ server }}"
 
 # Test gRPC with generated stubs, and the Python client, also under faults; takes pytest's arguments
-[group("release binary")]
+[group("real clients")]
 [positional-arguments]
-grpc-client *arguments: release
-    timeout 600 tests/grpc-clients/run.sh "{{ binary }}" "$@"
+grpc-client *arguments: server
+    timeout 600 tests/grpc-clients/run.sh "{{ server }}" "$@"
 
 # Test with Kafka's own clients; takes pytest's arguments
-[group("release binary")]
+[group("real clients")]
 [positional-arguments]
-kafka *arguments: release
-    timeout 2400 tests/kafka/run.sh "{{ binary }}" "$@"
+kafka *arguments: server
+    timeout 2400 tests/kafka/run.sh "{{ server }}" "$@"
+
+# The part of `kafka` that each change must pass: records, groups, transactions, administration and released data
+[group("real clients")]
+kafka-core: (kafka "test_groups.py" "test_records.py" "test_transactions.py" "test_places.py" "test_admin.py" \
+  "test_interop.py" "test_released_data.py" "test_public_names.py")
 
 # Test the guide's configuration for Envoy, which you install yourself; not in CI or in the release check
 [group("release binary")]
@@ -219,9 +237,9 @@ envoy: release
     timeout 600 tests/grpc-clients/run.sh "{{ binary }}" proxies.py -k envoy
 
 # Compare responses with those recorded from Apache Kafka
-[group("release binary")]
-conformance: release
-    timeout 900 tests/conformance/run.sh "{{ binary }}"
+[group("real clients")]
+conformance: server
+    timeout 900 tests/conformance/run.sh "{{ server }}"
 
 # Measure this build with librdkafka, beside Kafka or other binaries: `just bench Kafka=/opt/kafka`
 [group("release binary")]

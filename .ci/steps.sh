@@ -67,7 +67,7 @@ summary() { # name, file with its output
     fuzz) grep -a executions "$2" ;;
     model) grep -a 'have passed' "$2" ;;
     test | simulation | regressions | simulation-long | simulation-mirror) tail -n 1 "$2" ;;
-    code-blocks | console | grpc-client | proxies | envoy | kafka | conformance) tail -n 1 "$2" ;;
+    code-blocks | console | grpc-client | proxies | envoy | kafka | kafka-core | conformance) tail -n 1 "$2" ;;
   esac
 }
 
@@ -113,7 +113,7 @@ install_for() { # step
     s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
     code-blocks) python_with_venv; has kcat || debian kcat ;;
     runbooks) python_with_venv; has jq || debian jq ;;
-    kafka | upgrade) install_for code-blocks; has curl || debian curl; has javac || debian default-jdk-headless ;;
+    kafka* | upgrade) install_for code-blocks; has curl || debian curl; has javac || debian default-jdk-headless ;;
     console)
       python_with_venv
       { has chromium && has chromedriver; } || debian chromium chromium-driver fonts-dejavu-core
@@ -166,7 +166,7 @@ hash_inputs() { # step
 step() { # name, command that runs `just`...
   local name=$1 record=''
   shift
-  [ -z "$passed" ] || record="$name $(hash_inputs "$name")"
+  [ -z "$passed" ] || record="$name ${HIGHWATER_PROFILE:-release} $(hash_inputs "$name")"
   if [ -n "$record" ] && grep -sqxF "$record" "$passed"; then
     echo "== $name: passed earlier"
     return
@@ -214,20 +214,25 @@ join_lane() { # name
   [ $code -eq 0 ] || exit 1
 }
 
-# Runs everything that a change must pass. The arguments are CPU-bound steps, which begin in the lane `extra` once the
-# release binary is built. The caller joins that lane.
-check_change() { # step...
-  steps fmt line-lengths python-lint python-types shell-lint deny book proto workflows ci-scripts
-  start_lane build 19 release
-  steps cargo-test
+# Runs everything that a change must pass. All tests share one debug build.
+check_change() {
+  local -x HIGHWATER_PROFILE=debug
+  local clients=(kafka-core grpc-client conformance s3 deploy) name
+  steps fmt
+  # The other linters and the downloads run while cargo compiles.
+  start_lane build 0 lint debug
+  steps line-lengths python-lint python-types shell-lint deny book proto workflows ci-scripts
+  for name in "${clients[@]}" code-blocks; do install_for "$name"; done
   join_lane build
-  start_lane extra 19 "$@"
-  # These steps call cargo, so they must not wait for its lock behind `lint` and `doc`.
-  steps code-blocks s3
-  start_lane source 19 lint simulation
-  steps kafka runbooks quickstart containers deploy console grpc-client conformance dist-test
-  join_lane source
+  start_lane clients 0 "${clients[@]}" simulation
+  # The guides use fixed ports, which a Rust test could take.
+  steps cargo-test code-blocks
+  join_lane clients
 }
+
+# The steps that need the production binary, or take too long on a debug build.
+# shellcheck disable=SC2034 # `run` and `release-check` use it.
+production=(release quickstart kafka runbooks code-blocks containers deploy console grpc-client conformance dist-test)
 
 # The slow steps that search for unknown faults, and need only the CPU. The release check runs them in a lane.
 searches=(model regressions simulation-long simulation-mirror scenarios deliberate-bugs)
@@ -236,7 +241,7 @@ searches=(model regressions simulation-long simulation-mirror scenarios delibera
 # end if a step has failed or was skipped. Keeps the output of the steps in target/nightly or target/weekly.
 check_scheduled() { # nightly or weekly
   local names=(scale soak) failed=() name hash code=0 kept=${CARGO_TARGET_DIR:-target}/$1
-  [ "$1" = weekly ] || names=("${searches[@]}" fuzz progress power-loss upgrade)
+  [ "$1" = weekly ] || names=(cargo-test "${searches[@]}" fuzz progress power-loss upgrade)
   hash=$({ date --utc +%FT%T && git rev-parse HEAD; } | sha256sum)
   export FIRST_SEED=${FIRST_SEED:-$((16#${hash:0:12} % 900000000 + 100000000))}
   # The justfile appends up to six zeros, and a seed must fit into the 63 bits of an integer in TOML.

@@ -23,7 +23,7 @@ fn assert_passed(output: &Output) {
 fn p1_to_p7_the_guarantees_hold_under_random_faults() {
     match std::env::var("HIGHWATER_SIM_SEED") {
         Ok(seed) => assert_passed(&simulate(&["--seed", &seed])),
-        Err(_) => assert_passed(&simulate(&["--seed", "19", "--seeds", "4"])),
+        Err(_) => assert_passed(&simulate(&["--seed", "19"])),
     }
 }
 

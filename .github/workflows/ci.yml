@@ -18,6 +18,10 @@ concurrency:
 jobs:
   # .ci/run installs Debian's packages. This container has no Docker engine, so the test of Compose is in the next job.
   checks:
+    strategy:
+      fail-fast: false
+      matrix:
+        run: [".ci/run && .ci/run doc", ".ci/run production && .ci/run chart"]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
@@ -32,8 +36,7 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: .ci/prepare-container
-      - run: .ci/run
-      - run: .ci/run doc chart
+      - run: ${{ matrix.run }}
 
   containers-and-advisories:
     runs-on: ubuntu-24.04

@@ -12,6 +12,7 @@ echo 'install_for() { :; }' >>.ci/steps.sh
 # The stub skips a part of each step in SKIP, and fails each step in FAIL.
 cat >"$work/bin/just" <<'STUB'
 #!/usr/bin/env bash
+echo "$1 ${HIGHWATER_PROFILE:-release}" >>"$RAN"
 echo "$1 has run with the seed ${FIRST_SEED:-}"
 [[ " ${SKIP:-} " != *" $1 "* ]] || echo "SKIPPED: no tool"
 [[ " ${FAIL:-} " != *" $1 "* ]]
@@ -19,8 +20,8 @@ STUB
 chmod +x "$work/bin/just"
 # Without a C compiler, steps.sh would install one.
 ln -s just "$work/bin/cc"
-unset "${!GIT_@}" SKIP FAIL FIRST_SEED
-export PATH=$work/bin:$PATH CARGO_TARGET_DIR=$work/target GIT_CONFIG_GLOBAL=/dev/null
+unset "${!GIT_@}" SKIP FAIL FIRST_SEED HIGHWATER_PROFILE
+export RAN=$work/ran PATH=$work/bin:$PATH CARGO_TARGET_DIR=$work/target GIT_CONFIG_GLOBAL=/dev/null
 git init --quiet
 git add .
 commit() { git -c user.name=test -c user.email=test@example.org commit --quiet --allow-empty --message test; }
@@ -35,11 +36,15 @@ exits_with() { # code, command...
 }
 prints() { grep -qE "$1" "$output" || fail "no line matches $1"; }
 never_prints() { ! grep -qE "$1" "$output" || fail "a line matches $1"; }
+has_run() { grep -qx "$1 $2" "$RAN"; } # step, profile
 lists_skip() { grep -A 9 'were skipped:' "$output" | grep -qx "$1: SKIPPED: no tool" || fail "$1 is not listed"; }
 
 # A change may skip steps, also in a lane, but may not fail one.
 exits_with 0 .ci/run
 prints '^== all steps passed'
+has_run cargo-test debug || fail "the README's command has not run"
+! grep release "$RAN" || fail "a change has waited for the production binary"
+FAIL=kafka-core exits_with 1 .ci/run
 SKIP='proto lint' exits_with 0 .ci/run
 lists_skip proto
 lists_skip lint
@@ -48,11 +53,16 @@ SKIP=chart exits_with 0 .ci/run doc chart
 lists_skip chart
 SKIP=proto FAIL=proto exits_with 1 .ci/run
 
+exits_with 0 .ci/run production
+has_run containers release || fail "Compose was not tested"
+rm "$RAN"
+
 # The release check runs to its end and fails. The next attempt runs only what was skipped.
 SKIP='proto model' exits_with 1 .ci/release-check
 prints '^== from-source: passed in'
 lists_skip proto
 lists_skip model
+{ has_run grpc-client debug && has_run grpc-client release; } || fail "one build has counted for the other"
 exits_with 0 .ci/release-check
 prints '^== proto: passed in'
 prints '^== model: passed in'
