@@ -16,7 +16,8 @@ fn from_env(name: &str, default: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_short_run_with_all_short_faults_breaks_no_guarantee_and_everything_recovers() {
-    let kinds = FaultKind::ALL.iter().copied().filter(|kind| !kind.is_long()).collect();
+    // A removal needs a fourth broker, which the next test has.
+    let kinds = FaultKind::ALL.iter().copied().filter(|kind| !kind.is_long() && *kind != FaultKind::Remove).collect();
     let report = run(LocalClusterConfig::new(BINARY), kinds, 25).await;
     let injected = report.kinds.iter().map(|kind| kind.faults).sum::<usize>();
     assert!(injected >= 5 && report.counts.acknowledged > 1_000, "nothing was proved: {report}");

@@ -37,7 +37,8 @@ pub use supervisor::{NodeEvent, RESTART_PAUSE, Supervisor};
 
 /// Says that the calling test, or a part of it, is skipped. Unlike `eprintln!`, this is shown although the test passes.
 pub fn report_skip(reason: &str) {
-    let line = format!("skipped in {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    // `.ci/steps.sh` looks for this word at the start of a line, and the test harness may be in the middle of one.
+    let line = format!("\nSKIPPED in {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
     // A closed stderr is no reason to fail the test.
     let _ = io::Write::write_all(&mut io::stderr(), line.as_bytes());
 }
