@@ -151,7 +151,8 @@ mutants base="main":
     git diff --no-ext-diff --no-color --src-prefix=a/ --dst-prefix=b/ --merge-base "{{ base }}" \
       -- '*.rs' > "{{ target }}/mutants/changes.diff"
     cargo mutants --in-diff "{{ target }}/mutants/changes.diff" --output "{{ target }}/mutants" --gitignore=true \
-      --package=highwater-{types,settings,metrics,security,record,replication-core,metadata,diagnostics,coordination}
+      --package=highwater-{types,views,settings,metrics,security,record} \
+      --package=highwater-{replication-core,metadata,diagnostics,coordination}
 
 # Test the client of object stores with a real server: minio or seaweedfs
 [group("debug build")]
