@@ -23,7 +23,7 @@ pub(super) struct ReplayedGroups {
     share_records: usize,
 }
 
-/// What the end of a transaction has done to groups.
+/// The groups that the end of a transaction has changed, and that the shard has to look at again.
 pub(super) struct EndedTransaction {
     /// The groups for which it has committed the first offsets in a topic.
     pub new_readers: Vec<GroupId>,
