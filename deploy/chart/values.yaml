@@ -23,9 +23,8 @@ brokers:
   #   none:      no rack.
   rackFrom: podLabel
   # Any setting of docs/reference/settings.md. A change restarts the pods, one after the other.
-  settings:
-    # Clients may hold 512 MiB more (limits.*_bytes_max). The memory limit leaves room for that.
-    broker.cache_bytes: 256MiB
+  settings: {}
+  # A broker divides the memory limit among its budgets.
   # No CPU limit: a node that is throttled at the wrong moment counts as dead.
   resources:
     requests: {cpu: 500m, memory: 1Gi}

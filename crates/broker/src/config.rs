@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicBool;
 
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
 use highwater_settings::{
-    BrokerSettings, DEFAULT_REPLICATION_FACTOR, GatewayLimits, KafkaSettings, Limits, MirrorSettings, SecuritySettings,
-    TierSettings, TracingSettings,
+    BrokerSettings, DEFAULT_REPLICATION_FACTOR, GatewayLimits, KafkaSettings, Limits, MirrorSettings, PRODUCER_BYTES,
+    SecuritySettings, TierSettings, TracingSettings,
 };
 use highwater_tier::Bucket;
 use highwater_types::HostPort;
@@ -58,8 +58,6 @@ pub struct BrokerConfig {
     pub is_worker_blocked: Arc<AtomicBool>,
     /// The runtime of the broker's session with the active controller. `None`: the one that starts the broker.
     pub session_runtime: Option<tokio::runtime::Handle>,
-    /// The number of producer states that the replicas keep together. Beyond it, the least recent ones are forgotten.
-    pub producers_max: usize,
 }
 
 /// A further address at which the broker listens.
@@ -115,7 +113,6 @@ impl Default for BrokerConfig {
             changed_settings: BTreeMap::new(),
             is_worker_blocked: Arc::default(),
             session_runtime: None,
-            producers_max: 1 << 20,
         }
     }
 }
@@ -124,6 +121,11 @@ impl BrokerConfig {
     /// Returns the address at which clients reach `broker.listen`, once the broker listens on `port`.
     pub fn endpoint(&self, port: u16) -> HostPort {
         advertised(&self.settings.listen, self.settings.advertised.as_ref(), port)
+    }
+
+    /// Returns the number of producer states that the replicas keep. Beyond it, the least recent ones are forgotten.
+    pub(crate) fn producers_max(&self) -> usize {
+        self.limits.producer_bytes_max / PRODUCER_BYTES
     }
 
     pub(crate) fn check(&self) -> Result<(), StartError> {

@@ -135,7 +135,7 @@ impl BrokerParts {
         };
         let fatal = self.fatal.clone();
         self.replicas.start_tasks(&self.config.settings, producer_load, move |why| fatal.raise(Fatal::Storage(why)));
-        self.replicas.limit_producers(self.config.producers_max);
+        self.replicas.limit_producers(self.config.producers_max());
         self.replicas.tasks.spawn(measure::run(Arc::clone(&self.observer)));
     }
 

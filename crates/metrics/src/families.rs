@@ -445,6 +445,9 @@ families! {
     PROCESS_CPU: Counter "process_cpu_seconds_total" [] in "seconds" "CPU time, user and system.";
     PROCESS_MEMORY: Gauge "process_resident_memory_bytes" [] in "bytes" "Resident memory.",
         alert: "Close to the memory limit of the container.";
+    MEMORY_BUDGET: Gauge "highwater_memory_budget_bytes" ["budget"] in "bytes"
+        "The most memory that a budget of the broker can take.",
+        meaning: "The most memory that a [budget](../guides/sizing.md#memory) of the broker can take.";
     PROCESS_FDS: Gauge "process_open_fds" [] "Open file descriptors.",
         alert: "Close to the limit of open files.";
 }

@@ -24,10 +24,9 @@ use crate::throttles::{ProducerLoad, Throttles};
 use crate::tiering::{self, TierProposal, Tiering};
 use crate::traces::Tracer;
 
-/// Bytes of old records that all consumers together may read from files at the same time.
+/// Bytes of old records that all consumers together may read from files at the same time. Followers have budgets of
+/// their own, so that none of them waits for a consumer.
 const READ_BUDGET_BYTES: usize = 128 << 20;
-/// The same for in-sync followers, and again for the others. So none of the three kinds of readers waits for another.
-const FOLLOWER_READ_BUDGET_BYTES: usize = 64 << 20;
 
 /// The parts of this crate, for the code that assembles a broker. That code gives each of them to those who use it.
 #[derive(Clone)]
@@ -169,8 +168,8 @@ impl Replicas {
         Arc::new(LeaderContext {
             partitions: Arc::clone(&self.partitions),
             throttles: Arc::clone(&self.throttles),
-            read_budget: Budget::new(FOLLOWER_READ_BUDGET_BYTES),
-            catch_up_budget: Budget::new(FOLLOWER_READ_BUDGET_BYTES),
+            read_budget: Budget::new(settings.follower_read_bytes_max),
+            catch_up_budget: Budget::new(settings.follower_read_bytes_max),
             metrics: Arc::clone(&self.metrics),
             replica_lag_time_max: Duration::from_millis(settings.replica_lag_time_max_ms),
             stopping: self.tasks.stopping.clone(),

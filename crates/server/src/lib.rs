@@ -14,6 +14,7 @@ mod descriptors;
 mod dev;
 mod end_signal;
 mod error;
+mod health;
 mod key_source;
 mod logging;
 mod memory;
@@ -23,12 +24,10 @@ mod mirror_sources;
 mod node;
 mod process;
 mod process_stats;
-mod readiness;
 mod server_tls;
 #[cfg(test)]
 mod tests;
 mod token_keys;
-mod watchdog;
 mod web_console;
 
 pub use bucket::check_configured_bucket;

@@ -1,11 +1,6 @@
-//! Finds out how much memory the process may use, and fits the broker's budgets into it.
+//! Finds out how much memory the process may use.
 
 use std::path::Path;
-
-use highwater_settings::Config;
-
-/// The memory that the state of one producer in one replica takes, as measured.
-const PRODUCER_BYTES: u64 = 400;
 
 /// Returns the limit of this process's container or systemd unit, or else the memory of the machine. `None`: unknown.
 pub fn limit() -> Option<u64> {
@@ -30,27 +25,6 @@ fn limit_by(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let meminfo = read(Path::new("/proc/meminfo")).unwrap_or_default();
     let kib = meminfo.strip_prefix("MemTotal:").and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
     limits.into_iter().chain(kib.map(|kib| kib << 10)).min()
-}
-
-/// Lowers the budgets that have their defaults, if `limit` is too small for them. The defaults fit into 2 GiB.
-pub fn fit_budgets(config: &mut Config, limit: u64) {
-    let default = Config::default();
-    let budgets = [
-        (&mut config.broker.cache_bytes, default.broker.cache_bytes, 32),
-        (&mut config.limits.produce_bytes_max, default.limits.produce_bytes_max, 8),
-        (&mut config.limits.unsent_bytes_max, default.limits.unsent_bytes_max, 8),
-        (&mut config.limits.share_state_bytes_max, default.limits.share_state_bytes_max, 8),
-    ];
-    for (bytes, default, parts) in budgets {
-        if *bytes == default {
-            *bytes = default.min(usize::try_from(limit / parts).unwrap_or(usize::MAX));
-        }
-    }
-}
-
-/// Returns the number of producer states that take an eighth of `limit`.
-pub fn producers_max(limit: u64) -> usize {
-    usize::try_from(limit / 8 / PRODUCER_BYTES).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
@@ -79,16 +53,5 @@ mod tests {
             [&unit[..], &container, &[machine], &[]].map(limit_with),
             [Some(2000), Some(3000), Some(4096), None]
         );
-    }
-
-    #[test]
-    fn only_default_budgets_shrink_and_only_below_two_gib() {
-        let mut config = Config::default();
-        fit_budgets(&mut config, 2 << 30);
-        assert!(config.changed_settings().is_empty());
-        config.limits.unsent_bytes_max = 100 << 20;
-        fit_budgets(&mut config, 256 << 20);
-        let budgets = [config.broker.cache_bytes, config.limits.produce_bytes_max, config.limits.unsent_bytes_max];
-        assert_eq!(budgets, [8 << 20, 32 << 20, 100 << 20]);
     }
 }

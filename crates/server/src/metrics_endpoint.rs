@@ -30,10 +30,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::debug;
 
+use crate::health::NodeHealth;
 use crate::metrics_token::MetricsToken;
 use crate::process_stats;
-use crate::readiness::Readiness;
-use crate::watchdog::RuntimeHealth;
 
 /// Connections that are open at a time.
 const CONNECTIONS_MAX: usize = 64;
@@ -49,8 +48,9 @@ pub struct Scrape {
     pub broker: Option<BrokerScrape>,
     pub controller: Option<ControllerScrape>,
     pub tls: Option<Arc<TlsNet>>,
-    pub readiness: Readiness,
-    pub runtime: RuntimeHealth,
+    pub health: NodeHealth,
+    /// The budgets of the memory ledger, in bytes.
+    pub budgets: Vec<(&'static str, u64)>,
 }
 
 impl Scrape {
@@ -59,6 +59,7 @@ impl Scrape {
         let mut page = Page::default();
         page.add(&families::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1);
         process_stats::write(&mut page);
+        self.budgets.iter().for_each(|(name, bytes)| page.add(&families::MEMORY_BUDGET, &[name], bytes));
         for certificate in self.tls.iter().flat_map(|tls| tls.certificates()) {
             let seconds = u64::try_from(certificate.not_after.get() / 1000).unwrap_or(0);
             page.add(&families::CERTIFICATE_EXPIRY, &[&certificate.name], seconds);
@@ -143,14 +144,8 @@ async fn respond(request: &Request<Incoming>, may_read: bool, scrape: Scrape, te
             let collect = async move { scrape.render().await.to_string() };
             (StatusCode::OK, Page::CONTENT_TYPE, text.get(collect).await)
         }
-        (&Method::GET, "/healthz") if scrape.runtime.is_stuck() => {
-            (StatusCode::SERVICE_UNAVAILABLE, "text/plain", "a worker thread is stuck; restart the node\n".to_owned())
-        }
-        (&Method::GET, "/healthz") => (StatusCode::OK, "text/plain", "ok\n".to_owned()),
-        (&Method::GET, "/readyz") => match scrape.readiness.check() {
-            Ok(()) => (StatusCode::OK, "text/plain", "ok\n".to_owned()),
-            Err(why) => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", why + "\n"),
-        },
+        (&Method::GET, "/healthz") => probe_response(scrape.health.check_live()),
+        (&Method::GET, "/readyz") => probe_response(scrape.health.check_ready()),
         (_, "/metrics" | "/healthz" | "/readyz") => {
             (StatusCode::METHOD_NOT_ALLOWED, "text/plain", "GET only\n".to_owned())
         }
@@ -167,6 +162,13 @@ async fn respond(request: &Request<Incoming>, may_read: bool, scrape: Scrape, te
         headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
     response
+}
+
+fn probe_response(result: Result<(), String>) -> (StatusCode, &'static str, String) {
+    match result {
+        Ok(()) => (StatusCode::OK, "text/plain", "ok\n".to_owned()),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", why + "\n"),
+    }
 }
 
 #[cfg(test)]
@@ -237,7 +239,7 @@ mod tests {
     #[tokio::test]
     async fn the_liveness_probe_fails_while_the_runtime_is_stuck() {
         let scrape = Scrape::default();
-        scrape.runtime.report(1);
+        scrape.health.report_stuck_worker();
         let connections = start(scrape, None);
         let mut response = String::new();
         connect(&connections, "GET /healthz HTTP/1.1\r\n\r\n").await.read_to_string(&mut response).await.unwrap();

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use highwater_console::ConsoleBroker;
 use highwater_controller::ControllerHandle;
 use highwater_env::{Env, Listener, ListenerRole};
-use highwater_settings::Config;
+use highwater_settings::{Config, LEDGER};
+use highwater_types::units::format_bytes;
 use highwater_types::{BrokerId, HostPort};
 use rustix::fs::Mode;
 use rustix::process::umask;
@@ -28,15 +29,14 @@ use crate::descriptors::{self, DescriptorShares};
 use crate::dev::DevNode;
 use crate::end_signal::EndSignal;
 use crate::error::ServerError;
+use crate::health::{NodeHealth, Workers, build_watched_runtime};
 use crate::logging::{self, LogLevel};
 use crate::memory;
 use crate::metrics_endpoint::{self, Scrape};
 use crate::metrics_token::watch_token_file;
 use crate::node::{Node, NodeFailure, NodeSetup};
-use crate::readiness::Readiness;
 use crate::server_tls::server_tls;
 use crate::token_keys::token_verifier;
-use crate::watchdog::{RuntimeHealth, Workers, build_watched_runtime, watch_runtimes};
 use crate::web_console::{BoundConsole, RunningConsole};
 
 /// Timeout for an orderly shutdown. The tests in `tests/deploy` and `tests/kubernetes` read this line.
@@ -63,11 +63,7 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
     hide_files_from_other_users();
     let shares = descriptors::share_out(config.limits.connections_max);
     fit_to_cpus(&mut config, std::thread::available_parallelism().map_or(1, usize::from));
-    let memory = memory::limit().filter(|_| config.node.roles.broker());
-    if let Some(bytes) = memory {
-        info!(bytes, producers_max = memory::producers_max(bytes), "the memory that this process may use");
-        memory::fit_budgets(&mut config, bytes);
-    }
+    let budgets = fit_to_memory(&mut config);
     let (runtime, workers) = new_runtime("highwater", config.node.worker_threads)?;
     let controller =
         config.node.roles.controller().then(|| new_runtime("controller", CONTROLLER_THREADS)).transpose()?;
@@ -76,10 +72,10 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
     let session = session.map(|(runtime, _)| runtime);
     let outcome = Builder::new_current_thread().enable_all().build().map_err(cant_start)?.block_on(async {
         let mut end = EndSignal::new()?;
-        let health = RuntimeHealth::default();
-        tokio::spawn(watch_runtimes(workers, controller_workers, health.clone()));
+        let health = NodeHealth::default();
+        tokio::spawn(health.clone().watch(workers, controller_workers));
         let [controller, session] = [&controller, &session].map(|it| it.as_ref().map(|it| it.handle().clone()));
-        let resources = Resources { shares, memory, controller, session };
+        let resources = Resources { shares, budgets, controller, session };
         let node = move |stop| serve(config, dev, log_level, resources, health, stop);
         supervise(runtime, async || end.wait().await, node).await
     });
@@ -90,8 +86,8 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
 /// The parts of the machine that the process has set aside for its node.
 struct Resources {
     shares: DescriptorShares,
-    /// In bytes. `None`: unknown, or the node has no broker.
-    memory: Option<u64>,
+    /// The budgets of the memory ledger, in bytes. Empty if the node has no broker.
+    budgets: Vec<(&'static str, u64)>,
     controller: Option<Handle>,
     /// The runtime of the broker's session with the active controller.
     session: Option<Handle>,
@@ -113,6 +109,30 @@ fn fit_to_cpus(config: &mut Config, cpus: usize) {
     if config.broker.replica_fetchers == 0 {
         config.broker.replica_fetchers = config.node.worker_threads.div_ceil(4).min(4) as u32;
     }
+}
+
+/// Divides the memory among the broker's budgets, and returns them. Warns if settings make them exceed it.
+fn fit_to_memory(config: &mut Config) -> Vec<(&'static str, u64)> {
+    if !config.node.roles.broker() {
+        return Vec::new();
+    }
+    let stated = Some(config.node.memory_bytes).filter(|bytes| *bytes > 0);
+    let limit = stated.into_iter().chain(memory::limit()).min();
+    if let Some(bytes) = limit {
+        config.fit_to_memory(bytes);
+        info!(bytes, "the memory that this process may use");
+    }
+    let budgets: Vec<_> = LEDGER.iter().map(|budget| (budget.name, budget.bytes(config))).collect();
+    let total = budgets.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
+    if let Some(limit) = limit.filter(|limit| total > *limit) {
+        warn!(
+            "the budgets of this broker add up to {}, and it may use {}; give it more memory, or remove the settings \
+             that override budgets",
+            format_bytes(total),
+            format_bytes(limit)
+        );
+    }
+    budgets
 }
 
 fn cant_start(error: std::io::Error) -> ServerError {
@@ -170,8 +190,8 @@ async fn serve(
     config: Config,
     dev: Option<DevNode>,
     log_level: LogLevel,
-    Resources { shares, memory, controller, session }: Resources,
-    runtime: RuntimeHealth,
+    Resources { shares, budgets, controller, session }: Resources,
+    mut health: NodeHealth,
     stop: CancellationToken,
 ) -> Result<(), ServerError> {
     let started = Instant::now();
@@ -205,17 +225,16 @@ async fn serve(
     let console_port = console.as_ref().map(BoundConsole::port);
     let mut setup = NodeSetup::new(&config, env, shares, tokens, bucket, console_port, controller);
     if let Some(broker) = &mut setup.broker {
-        broker.config.is_worker_blocked = runtime.is_broker_blocked.clone();
+        broker.config.is_worker_blocked = health.broker_blocked_flag();
         broker.config.session_runtime = session;
-        broker.config.producers_max = memory.map_or(broker.config.producers_max, memory::producers_max);
     }
     let mut node = Node::start(setup).await?;
     if let Some(starting) = starting_bucket {
         tokio::spawn(starting.remember_use());
     }
-    let readiness = Readiness::new(node.controller().map(ControllerHandle::progress));
+    health.set_controller(node.controller().map(ControllerHandle::progress));
     let scrape =
-        Scrape { broker: None, controller: node.controller().map(ControllerHandle::scrape), tls, readiness, runtime };
+        Scrape { broker: None, controller: node.controller().map(ControllerHandle::scrape), tls, health, budgets };
     let observers =
         Observers { scrapes: watch::Sender::new(scrape), console: console.map(BoundConsole::serve), log_level };
     observers.set_broker(node.broker());
@@ -300,7 +319,7 @@ impl Observers {
         self.scrapes.send_modify(|scrape| {
             scrape.broker = broker.map(BrokerHandle::scrape);
             if let Some(broker) = broker {
-                scrape.readiness.set_broker(broker.api().link.clone());
+                scrape.health.set_broker(broker.api().link.clone());
             }
         });
         if let Some(console) = &self.console {

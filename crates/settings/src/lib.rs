@@ -8,6 +8,7 @@
 mod setting;
 mod addresses;
 mod config;
+mod ledger;
 mod per_listener;
 mod table;
 mod unit;
@@ -16,6 +17,7 @@ mod values;
 pub use addresses::{ConsoleAddress, Listeners, Voters};
 pub use config::{CONSOLE_PORT, replication_factor_with};
 pub use highwater_types::DEFAULT_REPLICATION_FACTOR;
+pub use ledger::{LEDGER, MemoryBudget, PARTS, PRODUCER_BYTES, RESERVE};
 pub use per_listener::PerListener;
 pub use setting::Setting;
 pub use table::{

@@ -45,6 +45,10 @@ settings! {
         /// Threads that run the broker's tasks; 0: one per CPU, but only one on two CPUs.
         worker_threads: usize = 0, allowed ..=1024;
 
+        /// The memory that the process may use. The broker's budgets are shares of it. 0, or more than there is: the
+        /// limit of its container or systemd unit, or else the memory of the machine.
+        memory_bytes: u64 = 0;
+
         /// Listen address for Prometheus (GET /metrics) and health checks (GET /healthz). A non-loopback address
         /// requires metrics_tls and metrics_token_file, or security.insecure. Empty: disabled.
         metrics_listen: Option<HostPort> = None;
@@ -184,7 +188,11 @@ settings! {
 
         /// Memory for the newest batches of all partitions, which followers and tailing consumers read without
         /// touching files.
+        /// While this has its default, it follows node.memory_bytes.
         cache_bytes: usize = 64 << 20, allowed 1 << 20..;
+
+        /// Maximum bytes that are being read from files for in-sync followers, and again for the others.
+        follower_read_bytes_max: usize = 64 << 20, allowed 1.., internal: true;
 
         /// Minimum free space on a data directory's disk. Below it, appends are rejected; reads and deletes continue.
         // T46 in docs/internals/traps.md.
@@ -227,6 +235,7 @@ settings! {
         compaction_interval_ms: u64 = 15_000, allowed 1..;
 
         /// Maximum number of keys that one compaction pass holds in memory, at about 50 bytes each.
+        /// While this has its default, it follows node.memory_bytes.
         compaction_keys_max: usize = 1 << 20, allowed 1..;
 
         /// Maximum bytes per second that compaction reads. A pass reads a log twice, and writes it at most once. 0: no
@@ -436,6 +445,7 @@ settings! {
 
         /// Maximum bytes of all in-flight produce requests. Large gRPC requests that are still arriving can use
         /// twice that amount in addition.
+        /// While this has its default, it follows node.memory_bytes.
         produce_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Maximum in-flight fetch requests per stream. Beyond it, the broker applies backpressure.
@@ -446,7 +456,17 @@ settings! {
 
         /// Maximum bytes of buffered responses that clients have not read. Beyond it, fetch responses are small, and
         /// slow clients are disconnected.
+        /// While this has its default, it follows node.memory_bytes.
         unsent_bytes_max: usize = 256 << 20, allowed 1..;
+
+        /// Memory for batches that are larger than the fetch response for which a consumer has room.
+        large_batch_bytes_max: usize = 256 << 20, allowed 1.., internal: true;
+
+        /// Memory for the states of idempotent producers in all replicas.
+        producer_bytes_max: usize = 400 << 20, allowed 1 << 12.., internal: true;
+
+        /// Memory for the samples of the lag of groups.
+        lag_bytes_max: usize = 256 << 20, allowed 1.., internal: true;
 
         /// Maximum number of partitions per request.
         partitions_per_request_max: usize = 10_000, allowed 1..;
@@ -464,7 +484,14 @@ settings! {
         /// Maximum estimated memory of the groups in one partition of __consumer_offsets, and of the transactional ids
         /// in one partition of __transaction_state. Beyond it, requests that add offsets, members or metadata are
         /// rejected, and others keep working.
+        /// While this has its default, it follows node.memory_bytes.
         bytes_per_coordinator_max: usize = 256 << 20, allowed 1..;
+
+        /// A lower limit than bytes_per_coordinator_max for the partitions of __transaction_state.
+        bytes_per_transaction_coordinator_max: usize = 256 << 20, allowed 1.., internal: true;
+
+        /// Memory for the batches from which queues deliver records.
+        share_batch_bytes_max: usize = 128 << 20, allowed 1.., internal: true;
 
         /// Maximum number of share sessions per broker. A queue worker has one at each broker that leads some of its
         /// partitions. Beyond it, new sessions are rejected.
@@ -478,6 +505,7 @@ settings! {
         /// leads and to the groups that it coordinates. Half of the memory of other queues is charged too, so all
         /// queues together use less than twice this limit. Beyond it, the queue reads no further ahead than its locks
         /// need.
+        /// While this has its default, it follows node.memory_bytes.
         share_state_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Maximum wait time that a request can specify.
@@ -513,13 +541,18 @@ settings! {
         /// keeps the response below 4 MiB, the default limit of gRPC clients.
         records_max: usize = 100_000, allowed 1..=100_000;
 
+        /// Memory for decoded publish requests.
+        request_bytes_max: usize = 512 << 20, allowed 1.., internal: true;
+
         /// Memory for the batches that all Read, Subscribe and Work streams have fetched. They get as much again for
         /// decompressed records and unsent responses. A user that has three quarters of what others leave reads only
         /// 64 KiB at a time.
+        /// While this has its default, it follows node.memory_bytes.
         read_bytes_max: usize = 256 << 20, allowed 1..;
 
         /// Maximum bytes of buffered records for each acks level, shared among users like read_bytes_max. Beyond it,
         /// publishing blocks.
+        /// While this has its default, it follows node.memory_bytes.
         publish_bytes_max: usize = 32 << 20, allowed 1..;
 
         /// Maximum in-flight requests per publish stream. Beyond it, the broker applies backpressure.
@@ -599,6 +632,7 @@ settings! {
         upload_interval_ms: u64 = 900_000, allowed 100..;
 
         /// Size of the in-memory cache for records that are read from the bucket.
+        /// While this has its default, it follows node.memory_bytes.
         cache_bytes: u64 = 64 << 20, allowed 4 << 20..;
 
         /// Delay before expired objects are deleted from the bucket, for readers that have yet to learn of the expiry.

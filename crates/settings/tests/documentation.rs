@@ -1,9 +1,11 @@
-//! `docs/reference/settings.md` is generated from the table of settings.
+//! `docs/reference/settings.md` is generated from the table of settings, and a table of the sizing guide from the
+//! memory ledger.
 
 use std::fmt::Write as _;
 use std::path::Path;
 
-use highwater_settings::{Config, SECTIONS, SETTINGS};
+use highwater_settings::{Config, LEDGER, MemoryBudget, PARTS, SECTIONS, SETTINGS};
+use highwater_types::units::format_bytes;
 
 const HEADER: &str = "\
 # Settings
@@ -45,4 +47,21 @@ fn the_documentation_has_all_settings_as_the_table_says() {
         std::fs::write(&path, page).unwrap();
         panic!("docs/reference/settings.md was out of date. It is rewritten: commit it, and run the test again.");
     }
+}
+
+#[test]
+fn the_documentation_has_the_budgets_of_the_ledger() {
+    let row = |budget: &MemoryBudget| {
+        let [small, usual, large] = [512 << 20, 2 << 30, 32 << 30].map(|memory| {
+            let mut config = Config::default();
+            config.fit_to_memory(memory);
+            format_bytes(budget.bytes(&config))
+        });
+        let setting = if budget.setting().is_internal { String::new() } else { format!("`{}`", budget.setting) };
+        let share = format!("{:.1} %", (100 * budget.parts) as f64 / PARTS as f64);
+        [format!("`{}`", budget.name), budget.what.to_owned(), setting, share, small, usual, large]
+    };
+    let header = ["budget", "what it holds", "setting", "share", "of 512 MiB", "of 2 GiB", "of 32 GiB"];
+    let table = highwater_markdown::table(header, LEDGER.iter().map(row));
+    highwater_markdown::assert_tables_up_to_date("../guides/sizing.md", [("Memory", table)]);
 }

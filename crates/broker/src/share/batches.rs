@@ -21,8 +21,6 @@ use super::led::LedSharePartition;
 const READ_BYTES: usize = 1 << 20;
 /// A read ends early once its batches take this much memory.
 const READ_MEMORY_MAX: usize = 4 << 20;
-/// The memory for the batches of all share-partitions. Beyond it, batches are kept only while a fetch uses them.
-const CACHE_BYTES_MAX: usize = 128 << 20;
 /// Timeout for records from the bucket, for dead letters and redrives. Fetches do not wait for them.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A batch is dropped after this time without use.
@@ -57,6 +55,8 @@ impl Span {
 pub(super) struct BatchCache {
     /// The memory of the batches of all share-partitions.
     all_bytes: Arc<AtomicUsize>,
+    /// Beyond this size of `all_bytes`, batches are kept only while a fetch uses them.
+    all_bytes_max: usize,
     /// The isolation level with which all batches were read.
     isolation: IsolationLevel,
     /// Each span with the time (as `Now::elapsed`) of its last use, by its last offset.
@@ -64,8 +64,8 @@ pub(super) struct BatchCache {
 }
 
 impl BatchCache {
-    pub fn new(all_bytes: Arc<AtomicUsize>) -> Self {
-        Self { all_bytes, isolation: IsolationLevel::default(), spans: BTreeMap::new() }
+    pub fn new(all_bytes: Arc<AtomicUsize>, all_bytes_max: usize) -> Self {
+        Self { all_bytes, all_bytes_max, isolation: IsolationLevel::default(), spans: BTreeMap::new() }
     }
 
     pub fn set_isolation(&mut self, isolation: IsolationLevel) {
@@ -98,7 +98,7 @@ impl BatchCache {
     }
 
     pub fn drop_if_memory_is_short(&mut self) {
-        if self.all_bytes.load(Relaxed) > CACHE_BYTES_MAX {
+        if self.all_bytes.load(Relaxed) > self.all_bytes_max {
             self.remove(.., |_| true);
         }
     }
@@ -235,6 +235,8 @@ fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
 mod tests {
     use super::*;
 
+    const CACHE_BYTES_MAX: usize = 1 << 20;
+
     fn add(cache: &mut BatchCache, offsets: std::ops::Range<i64>) {
         let span = Span { first: Offset::new(offsets.start), next: Offset::new(offsets.end), batch: None };
         cache.add(vec![span], IsolationLevel::default(), Offset::ZERO, Duration::ZERO);
@@ -243,7 +245,7 @@ mod tests {
     #[test]
     fn a_span_of_a_compacted_log_replaces_those_that_it_covers() {
         let all_bytes = Arc::new(AtomicUsize::new(0));
-        let mut cache = BatchCache::new(Arc::clone(&all_bytes));
+        let mut cache = BatchCache::new(Arc::clone(&all_bytes), CACHE_BYTES_MAX);
         add(&mut cache, 5..7);
         add(&mut cache, 3..10);
         assert_eq!(cache.get(Offset::new(3), Duration::ZERO).map(|span| span.next), Some(Offset::new(10)));
@@ -253,7 +255,7 @@ mod tests {
     #[test]
     fn no_batch_is_kept_while_other_share_partitions_use_all_memory() {
         let all_bytes = Arc::new(AtomicUsize::new(CACHE_BYTES_MAX));
-        let mut cache = BatchCache::new(Arc::clone(&all_bytes));
+        let mut cache = BatchCache::new(Arc::clone(&all_bytes), CACHE_BYTES_MAX);
         add(&mut cache, 0..10);
         assert!(cache.get(Offset::ZERO, Duration::ZERO).is_some(), "the fetch that has read it still needs it");
         cache.drop_if_memory_is_short();

@@ -180,7 +180,8 @@ impl LedSharePartition {
             );
         }
         let queue = SharePartition::load(stored, common_end, self.epoch, epochs, self.config(), self.now());
-        Ok(Loaded::new(queue, token, BatchCache::new(Arc::clone(&self.shares.cached_bytes)), is_coordinator_full))
+        let batches = BatchCache::new(Arc::clone(&self.shares.cached_bytes), self.shares.limits.share_batch_bytes_max);
+        Ok(Loaded::new(queue, token, batches, is_coordinator_full))
     }
 
     /// Returns the offset at which the group begins if it has no state yet.

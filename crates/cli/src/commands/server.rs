@@ -71,6 +71,7 @@ impl Server {
             }
             (load(file, &self.settings).map_err(Failure::usage)?, None)
         };
+        std::thread::spawn(return_freed_memory);
         let outcome = highwater_server::run(config, file, dev).map_err(Failure::from);
         if let Err(failure) = &outcome {
             exit_if_stderr_blocks(failure.kind as i32);
@@ -112,4 +113,13 @@ fn exit_if_stderr_blocks(code: i32) {
         std::thread::sleep(LAST_MESSAGE_MAX);
         std::process::exit(code);
     });
+}
+
+/// The allocator returns freed memory to the system only when it frees more. So an idle server would stay at its peak.
+fn return_freed_memory() {
+    const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
+    loop {
+        std::thread::sleep(INTERVAL);
+        mimalloc::collect(false);
+    }
 }

@@ -11,7 +11,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 
 use super::harness::{eventually, soon};
 use super::whole::{Node, start};
-use crate::readiness::Readiness;
+use crate::health::NodeHealth;
 use crate::tests::link::fake::Fake;
 
 /// Opens a Kafka connection. Returns `None` if its first request gets no response.
@@ -35,8 +35,8 @@ async fn a_broker_serves_without_controllers_and_sends_all_clients_away_once_it_
     eventually(|| node.leads(tp)).await;
     assert_eq!(node.produce(tp, "a").await.error, None);
     let link = node.handle.api().link.clone();
-    let mut readiness = Readiness::default();
-    readiness.set_broker(link.clone());
+    let mut health = NodeHealth::default();
+    health.set_broker(link.clone());
     let read = v1::ReadRequest { topic: "t".to_owned(), follow: true, ..Default::default() };
     let mut grpc_client = RecordsClient::new(node.channel());
     let mut stream = soon(grpc_client.read(read.clone())).await.unwrap().into_inner();
@@ -44,7 +44,7 @@ async fn a_broker_serves_without_controllers_and_sends_all_clients_away_once_it_
     fake.set_active(None);
     soon(link.wait_until_controller_lost(ISOLATION_GRACE * 3 / 2)).await;
     assert_eq!(node.produce(tp, "b").await.error, None);
-    assert_eq!((node.health().await, readiness.check()), (ServingStatus::Serving, Ok(())));
+    assert_eq!((node.health().await, health.check_ready()), (ServingStatus::Serving, Ok(())));
     let mut kafka = connect_kafka(&node).await.expect("the broker serves");
 
     follower.stop().await;
@@ -59,7 +59,7 @@ async fn a_broker_serves_without_controllers_and_sends_all_clients_away_once_it_
     assert_eq!(ended.code(), Code::Unavailable);
     assert_eq!(soon(grpc_client.read(read.clone())).await.unwrap_err().code(), Code::Unavailable);
     wait_for_health(&node, ServingStatus::NotServing).await;
-    assert!(readiness.check().is_err());
+    assert!(health.check_ready().is_err());
 
     fake.set_active(Some(0));
     wait_for_health(&node, ServingStatus::Serving).await;

@@ -122,6 +122,7 @@ async fn every_metric_family_of_a_broker_exists_from_the_start() {
         "highwater_certificate_",
         "highwater_tls_",
         "highwater_kafka_",
+        "highwater_memory_",
         "process_",
     ];
     for family in

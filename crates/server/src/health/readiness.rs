@@ -25,7 +25,6 @@ impl Readiness {
         Self { controller, ..Self::default() }
     }
 
-    /// Notes that a broker has started in this process. The node is not ready until that broker has caught up.
     pub fn set_broker(&mut self, broker: ClusterLink) {
         self.broker = Some(broker);
         self.was_ready = Arc::default();
