@@ -49,12 +49,12 @@ pub enum LimitReached {
     ShareOfIds { id: String, setting: &'static str },
     #[error(
         "{id:?} can't be created or grow: its user has {held} bytes in this coordinator, and has reached its share of \
-         {BYTES_SETTING}; delete groups that are not used, or raise that setting"
+         {BYTES_SETTING}; delete groups that are not used, or give the brokers more memory"
     )]
     ShareOfBytes { id: String, held: usize },
     #[error(
         "{id:?} can't be created or grow: its coordinator has {found} bytes, and {BYTES_SETTING} allows {max}; delete \
-         groups that are not used, or raise that setting"
+         groups that are not used, or give the brokers more memory"
     )]
     Bytes { id: String, found: usize, max: usize },
 }

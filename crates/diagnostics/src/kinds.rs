@@ -354,8 +354,9 @@ finding_kinds! {
         "Look for failed calls to the bucket, in the leader's log. Otherwise raise `broker.scrub_bytes_per_second_max` \
          or `tier.scrub_interval_ms`.";
     GROUPS_NOT_CHECKED = Notice, "groups_not_checked",
-        "A broker has not described its consumer groups in time. Their problems are missing among the findings.",
-        "Try again. If it persists, check the load of the broker.";
+        "A broker has not described its consumer groups in time, or has no memory to watch them all. Their problems \
+         are missing among the findings.",
+        "Try again. If it persists, check the load of the broker, or delete unused groups.";
     GROUP_BEHIND = Notice, "group_behind",
         "A consumer group is more than a minute behind its producers, and is catching up.",
         "Wait.";

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use highwater_security::Principal;
 use highwater_types::{
-    BrokerEpoch, BrokerId, ControllerId, FeatureLevel, GroupId, HostPort, IncarnationId, LeaderEpoch, MetadataVersion,
-    PartitionId, ProducerId, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
+    BrokerEpoch, BrokerId, ControllerId, CopyOnWrite, FeatureLevel, GroupId, HostPort, IncarnationId, LeaderEpoch,
+    MetadataVersion, PartitionId, ProducerId, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,6 @@ use crate::balance::ReplicationOrigin;
 use crate::cluster_configs::ClusterConfigs;
 use crate::comparison::Comparison;
 use crate::copies_found::DataDirPaths;
-use crate::copy_on_write::CopyOnWrite;
 use crate::event::Event;
 use crate::group_configs::GroupConfigs;
 use crate::history::MetadataTerm;

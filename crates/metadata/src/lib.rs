@@ -34,7 +34,6 @@ mod cluster_configs;
 mod command;
 mod comparison;
 mod copies_found;
-mod copy_on_write;
 mod decide;
 mod disks;
 mod election;
@@ -75,7 +74,6 @@ pub use command::{
     Registration, ThrottleChange,
 };
 pub use copies_found::{CopyFound, DataDirFound, DataDirPaths, DataDirsFound};
-pub use copy_on_write::CopyOnWrite;
 pub use decide::{
     Decision, DecisionInputs, PARTITIONS_PER_TOPIC_MAX, PreferredReturns, REPLICATION_FACTOR_MAX, Unreachable,
     cut_off_partitions, decide, decide_with, last_possibly_served, next_preferred_returns,

@@ -6,6 +6,7 @@
 pub mod backup;
 mod certificate;
 mod config;
+mod copy_on_write;
 mod epoch;
 mod error;
 mod feature_level;
@@ -41,6 +42,7 @@ pub use config::{
     ACCEPTS_DEAD_LETTERS_KEY, BATCH_BYTES_MAX, CleanupPolicy, ConfigError, ConfigKeyInfo, Durability,
     TOPIC_CONFIG_KEYS, TierConfig, TimestampType, TopicConfig, UncleanElection, check_config_length,
 };
+pub use copy_on_write::CopyOnWrite;
 pub use epoch::{
     BrokerEpoch, Generation, GroupEpoch, LeaderEpoch, MemberEpoch, MetadataVersion, PartitionEpoch, ProducerEpoch,
     Sequence,

@@ -79,6 +79,8 @@ pub struct Coordinators {
     transaction_partitions: u32,
     groups_partitions: u32,
     pub(super) backlogs: Mutex<Backlogs>,
+    /// `limits.lag_bytes_max`.
+    pub(super) lag_bytes_max: usize,
     pub(super) stored_records: StoredRecords,
 }
 
@@ -101,7 +103,7 @@ impl Coordinators {
             timeout_ms_max: settings.transaction_timeout_max_ms,
             id_expiration: Duration::from_millis(settings.transactional_id_expiration_ms),
             ids_max: broker.limits.transactional_ids_per_coordinator_max,
-            bytes_max: broker.limits.bytes_per_coordinator_max,
+            bytes_max: broker.limits.bytes_per_coordinator_max.min(broker.limits.bytes_per_transaction_coordinator_max),
         };
         let make = move || TransactionShard::new(transaction_config.clone());
         let (transactions, actions) = CoordinatorRuntime::start(
@@ -156,6 +158,7 @@ impl Coordinators {
             transaction_partitions: settings.transaction_topic_partitions,
             groups_partitions: settings.offsets_topic_partitions,
             stored_records: StoredRecords::new(broker.limits.share_state_bytes_max),
+            lag_bytes_max: broker.limits.lag_bytes_max,
             backlogs: Mutex::new(Backlogs::new(Duration::from_millis(settings.progress_time_max_ms))),
         })
     }

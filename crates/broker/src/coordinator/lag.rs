@@ -30,6 +30,8 @@ use super::{CallError, Coordinators, Inspect};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of open transactions that a report has.
 const TRANSACTIONS_MAX: usize = 100;
+/// The memory for each unit of a group's [weight](GroupProgress::weight): its watch, and the copies in a report.
+const SAMPLE_BYTES: usize = 2 << 10;
 /// The number of partitions in one request. Each needs two offsets, and a leader accepts 10,000 in a request.
 const PARTITIONS_PER_REQUEST: usize = 1000;
 
@@ -40,7 +42,8 @@ pub struct GroupLag {
     /// The same as [`ListedGroup::state`](group::ListedGroup::state).
     pub state: &'static str,
     pub members: BTreeMap<MemberId, MemberStatus>,
-    pub partitions: BTreeMap<TopicPartition, PartitionLag>,
+    /// Boxed, because a node of the map has room for eleven values, and many groups have only one.
+    pub partitions: BTreeMap<TopicPartition, Box<PartitionLag>>,
     /// The newest changes of the members, the oldest first.
     pub changes: Vec<MemberChange>,
 }
@@ -94,27 +97,66 @@ impl Coordinators {
         let response = self.groups.call_for(id.as_str(), Request::DescribeProgress(Some(id.clone()))).await?;
         let Response::Progress(found) = response else { return Ok(None) };
         let mut groups = self.add_log_ends(found).await;
+        self.backlogs.lock().observe(&groups, self.now());
         self.inspect(&mut groups, Inspect::All, Instant::now() + RESPONSE_TIMEOUT).await;
         Ok(groups.pop())
     }
 
-    /// Returns the lag of all groups that this broker coordinates. Leaves out those whose coordinator does not respond
-    /// in time.
-    pub(crate) async fn all_lags(&self) -> Vec<GroupLag> {
+    /// Returns what `describe` makes of the lag of each group that this broker coordinates. Only the lags of a few
+    /// coordinators are in memory at a time. Leaves out the groups whose coordinator does not respond in time.
+    pub(crate) async fn describe_all_lags<T>(&self, describe: impl Fn(GroupLag) -> Option<T>) -> Vec<T> {
         let ask = |partition| timeout(RESPONSE_TIMEOUT, self.groups.call(partition, Request::DescribeProgress(None)));
+        let mut described = Vec::new();
         let mut found = Vec::new();
-        let mut is_complete = true;
-        for response in join_all(self.groups.loaded_partitions().into_iter().map(ask)).await {
+        let mut partitions = self.groups.loaded_partitions().into_iter().peekable();
+        while let Some(partition) = partitions.next() {
+            if let Ok(Ok(Response::Progress(groups))) = ask(partition).await {
+                found.extend(groups);
+            }
+            if partitions.peek().is_none() || weight_of(&found) * SAMPLE_BYTES >= self.lag_bytes_max / 4 {
+                let groups = self.add_log_ends(std::mem::take(&mut found)).await;
+                described.extend(groups.into_iter().filter_map(&describe));
+            }
+        }
+        described
+    }
+
+    /// Returns the lag of the groups that fit into `limits.lag_bytes_max`, and watches them. Groups without members get
+    /// half of it at most. Leaves out the groups whose coordinator does not respond in time.
+    async fn sample_lags(&self) -> Vec<GroupLag> {
+        let (loaded, mut room) = (self.groups.loaded_partitions(), self.lag_bytes_max / SAMPLE_BYTES);
+        let idle_weight_max = room / 2 / loaded.len().max(1);
+        let request = Request::SampleProgress { idle_weight_max };
+        let ask = |partition| timeout(RESPONSE_TIMEOUT, self.groups.call(partition, request.clone()));
+        let (mut found, mut unwatched, mut is_complete) = (Vec::new(), 0, true);
+        for response in join_all(loaded.into_iter().map(ask)).await {
             match response {
-                Ok(Ok(Response::Progress(groups))) => found.extend(groups),
+                Ok(Ok(Response::Sample(groups, left_out))) => {
+                    found.extend(groups);
+                    unwatched += left_out;
+                }
                 // Another broker coordinates these groups by now.
                 Ok(_) => {}
                 Err(_) => is_complete = false,
             }
         }
+        found.sort_by_key(|group| group.members.is_empty());
+        found.retain(|group| {
+            let left = room.checked_sub(group.weight());
+            (room, unwatched) = (left.unwrap_or(room), unwatched + usize::from(left.is_none()));
+            left.is_some()
+        });
         let groups = self.add_log_ends(found).await;
-        self.backlogs.lock().note_all_groups(&groups, is_complete);
+        let mut backlogs = self.backlogs.lock();
+        backlogs.note_all_groups(&groups, is_complete);
+        backlogs.observe(&groups, self.now());
+        backlogs.unwatched_groups = unwatched;
         groups
+    }
+
+    /// Returns the number of groups that did not fit into the last sample.
+    pub(crate) fn unwatched_groups(&self) -> usize {
+        self.backlogs.lock().unwatched_groups
     }
 
     /// Returns whether groups were left out at the last look, or would be now because their coordinator is not loaded.
@@ -122,10 +164,10 @@ impl Coordinators {
         !self.groups.is_fully_loaded() || self.backlogs.lock().lacks_groups
     }
 
-    /// Returns the same as [`all_lags`](Self::all_lags), with what is known of the unread records.
+    /// Returns the same as [`sample_lags`](Self::sample_lags), with what is known of the unread records.
     pub(crate) async fn all_inspected_lags(&self, which: Inspect) -> Vec<GroupLag> {
         let began = Instant::now();
-        let mut groups = self.all_lags().await;
+        let mut groups = self.sample_lags().await;
         // Somebody waits for the report, and is better served by earlier inspections than by no report.
         let since = if which == Inspect::All { began } else { Instant::now() };
         self.inspect(&mut groups, which, since + RESPONSE_TIMEOUT).await;
@@ -202,10 +244,11 @@ impl Coordinators {
 
     /// Adds the range of each partition's log to the groups' progress.
     async fn add_log_ends(&self, groups: Vec<GroupProgress>) -> Vec<GroupLag> {
-        let wanted = groups.iter().flat_map(|group| group.partitions.keys().copied()).collect();
+        let wanted = groups.iter().flat_map(|group| group.partitions.iter().map(|(tp, _)| *tp)).collect();
         let logs = self.readable_logs(wanted).await;
         let with_log = |(tp, progress): (TopicPartition, PartitionProgress)| {
-            (tp, PartitionLag { progress, log: logs.get(&tp).copied(), is_stalled: false, backlog: Backlog::default() })
+            let log = logs.get(&tp).copied();
+            (tp, Box::new(PartitionLag { progress, log, is_stalled: false, backlog: Backlog::default() }))
         };
         let group_lag = |entry: GroupProgress| GroupLag {
             group: entry.group,
@@ -214,9 +257,7 @@ impl Coordinators {
             changes: entry.changes,
             partitions: entry.partitions.into_iter().map(with_log).collect(),
         };
-        let groups: Vec<GroupLag> = groups.into_iter().map(group_lag).collect();
-        self.backlogs.lock().observe(&groups, self.now());
-        groups
+        groups.into_iter().map(group_lag).collect()
     }
 
     /// Asks the leaders of the partitions, this broker included, for their logs' ranges. Partitions whose leader does
@@ -267,6 +308,10 @@ impl Coordinators {
             Err(_) => Vec::new(),
         }
     }
+}
+
+fn weight_of(groups: &[GroupProgress]) -> usize {
+    groups.iter().map(GroupProgress::weight).sum()
 }
 
 #[cfg(test)]

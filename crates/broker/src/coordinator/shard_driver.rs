@@ -302,8 +302,11 @@ impl<S: Shard> LoadedShard<S> {
             self.phase.send_replace(ShardPhase::Serving);
         }
         let mut worked = Duration::ZERO;
+        // Timers that are due wait for the calls that are queued by then. So no session expires whose heartbeat has
+        // arrived, however busy the shard is.
+        let mut calls_before_timers: Option<usize> = None;
         while step.and_then(|()| self.release_committed()).is_ok() {
-            let timer = self.next_timer();
+            let timer = self.next_timer().filter(|_| calls_before_timers.is_none_or(|left| left == 0));
             let changes = Arc::clone(&self.changes);
             let unload = self.unload.clone();
             step = tokio::select! {
@@ -311,13 +314,17 @@ impl<S: Shard> LoadedShard<S> {
                 () = unload.cancelled() => Err(MustDiscard),
                 // Responses whose records are committed are sent before more requests are taken.
                 () = changes.changed() => { changes.take_changes(); Ok(()) }
-                () = sleep_until(&self.context.clock, timer) => self.run_timers(),
+                () = sleep_until(&self.context.clock, timer) => {
+                    calls_before_timers = (calls_before_timers.is_none() && !calls.is_empty()).then(|| calls.len());
+                    if calls_before_timers.is_some() { Ok(()) } else { self.run_timers() }
+                }
                 changed = self.topics.changed(), if !self.topics_pending => match changed {
                     Ok(()) => { self.topics_pending = true; self.run_timers() }
                     Err(_) => Err(MustDiscard),
                 },
                 call = calls.recv() => match call {
                     Some(call) => {
+                        calls_before_timers = calls_before_timers.and_then(|left| left.checked_sub(1));
                         let began = Instant::now();
                         let handled = self.handle(call);
                         worked += began.elapsed();

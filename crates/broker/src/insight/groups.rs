@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_diagnostics::{GroupPartition, GroupReport, GroupState};
-use highwater_types::{BrokerId, GroupId, PUBLISHER_PREFIX, TopicPartition};
+use highwater_types::{BrokerId, GroupId, TopicPartition};
 
 use super::{BrokerSamples, Observer, queues};
 use crate::coordinator::{Coordinators, GroupLag, Inspect, PartitionLag};
@@ -34,22 +34,20 @@ pub(super) async fn report(observer: &Observer, coordinators: &Coordinators) -> 
     let me = observer.partitions.me();
     let now = observer.clock.now();
     let samples = observer.measurements.0.lock();
-    // Brokers store in these groups what publishers of the service `Records` have written. No consumer uses them.
-    let of_clients = groups.into_iter().filter(|group| !group.group.as_str().starts_with(PUBLISHER_PREFIX));
-    of_clients.map(|group| group_report(group, me, &samples, now)).collect()
+    groups.into_iter().map(|group| group_report(group, me, &samples, now)).collect()
 }
 
 /// Returns the lag over all partitions. Returns `None` if it is not known for one of them.
 fn whole_lag(group: &GroupLag) -> Option<u64> {
-    group.partitions.values().map(PartitionLag::lag).sum()
+    group.partitions.values().map(|partition| partition.lag()).sum()
 }
 
 fn group_report(group: GroupLag, coordinator: BrokerId, samples: &BrokerSamples, now: Duration) -> GroupReport {
     let closing = whole_lag(&group).and_then(|lag| samples.groups.catch_up_rate(&key_of(&group), now, lag));
     let GroupLag { group, state, members, partitions, changes } = group;
     let committed_at = |partition: &PartitionLag| partition.progress.committed.as_ref().map(|committed| committed.at);
-    let last_commit = partitions.values().filter_map(committed_at).max();
-    let describe = |(tp, partition): (TopicPartition, PartitionLag)| GroupPartition {
+    let last_commit = partitions.values().filter_map(|partition| committed_at(partition)).max();
+    let describe = |(tp, partition): (TopicPartition, Box<PartitionLag>)| GroupPartition {
         partition: tp,
         next: partition.next(),
         end: partition.log.map(|log| log.end),

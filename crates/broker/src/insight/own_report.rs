@@ -55,7 +55,9 @@ impl SelfReport for OwnReporter {
         Box::pin(async {
             let report = report(&self.observer).await;
             let lacks_groups = self.coordinators.lacks_groups();
-            BrokerReport { certificates: self.net.certificates(), tls: self.net.tls_status(), lacks_groups, ..report }
+            let unwatched_groups = self.coordinators.unwatched_groups() as u64;
+            let (certificates, tls) = (self.net.certificates(), self.net.tls_status());
+            BrokerReport { certificates, tls, lacks_groups, unwatched_groups, ..report }
         })
     }
 
@@ -175,9 +177,10 @@ pub(super) async fn report(observer: &Observer) -> BrokerReport {
         coordinated_transactions: samples.coordinated.clone(),
         limits: connection_limits(observer),
         producers: observer.replica_metrics.producers.load(std::sync::atomic::Ordering::Relaxed) as u64,
-        producers_max: observer.config.producers_max as u64,
+        producers_max: observer.config.producers_max() as u64,
         clock_offset_ms: observer.clock.own_time().get().saturating_sub(cluster_time.get()),
         lacks_groups: false,
+        unwatched_groups: 0,
         tier,
     }
 }

@@ -553,22 +553,22 @@ impl CoordinatorRequests {
     }
 
     /// Returns the lag of a group, or of all groups that this broker coordinates. Leaves out the groups and topics that
-    /// the caller may not see.
-    pub async fn group_lag(&self, caller: &Caller, group: Option<&GroupId>) -> Result<Vec<GroupLag>, RequestError> {
-        let mut lags: Vec<GroupLag> = match group {
-            None => self.coordinators.all_lags().await,
-            Some(group) => {
-                self.access().check_group(caller, Operation::Describe, group.as_str())?;
-                let lag = self.coordinators.lag_of(group).await.map_err(|error| self.group_error(error))?;
-                lag.into_iter().collect()
-            }
-        };
-        lags.retain(|lag| self.may_see_group(caller, lag.group.as_str()));
-        let permissions = self.access().topics(caller, Operation::Describe);
-        for lag in &mut lags {
+    /// the caller may not see. `encode` gives each group the form of the response.
+    pub async fn group_lag<T>(
+        &self,
+        caller: &Caller,
+        group: Option<&GroupId>,
+        encode: fn(GroupLag) -> T,
+    ) -> Result<Vec<T>, RequestError> {
+        let describe = |mut lag: GroupLag| {
+            let permissions = self.access().topics(caller, Operation::Describe);
             lag.partitions.retain(|tp, _| permissions.allows(tp.topic));
-        }
-        Ok(lags)
+            self.may_see_group(caller, lag.group.as_str()).then(|| encode(lag))
+        };
+        let Some(group) = group else { return Ok(self.coordinators.describe_all_lags(describe).await) };
+        self.access().check_group(caller, Operation::Describe, group.as_str())?;
+        let lag = self.coordinators.lag_of(group).await.map_err(|error| self.group_error(error))?;
+        Ok(lag.into_iter().filter_map(describe).collect())
     }
 
     /// Deletes a group without members, and its offsets.

@@ -16,12 +16,15 @@ mod rack_locality;
 mod racks;
 mod range;
 mod simple;
+mod subscriptions;
+mod table;
 #[cfg(test)]
 mod tests;
 mod uniform;
 
 pub use racks::Racks;
 pub use simple::{SHARE_ASSIGNOR, assign_shared};
+pub use subscriptions::{PartitionCounts, Subscriptions};
 
 /// The partitions of each member.
 pub type Assignment = BTreeMap<MemberId, BTreeSet<TopicPartition>>;
@@ -57,12 +60,11 @@ impl Assignor {
         }
     }
 
-    /// Computes the new assignment. `subscribed` has all partitions of the topics that each member subscribes to,
-    /// `current` the partitions that each member has now.
-    pub fn assign(self, subscribed: &Assignment, current: &Assignment, racks: &Racks) -> Assignment {
+    /// Computes the new assignment. `current` has the partitions that each member has now.
+    pub fn assign(self, subscriptions: &Subscriptions, current: &Assignment, racks: &Racks) -> Assignment {
         match self {
-            Self::Uniform => uniform::assign_uniform(subscribed, current, racks),
-            Self::Range => range::assign_range(subscribed, racks),
+            Self::Uniform => uniform::assign_uniform(subscriptions, current, racks),
+            Self::Range => range::assign_range(subscriptions, racks),
         }
     }
 }

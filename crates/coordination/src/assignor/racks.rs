@@ -19,11 +19,6 @@ impl Racks {
         Self { members: members.into_iter().collect(), topics: topics.clone() }
     }
 
-    /// Returns whether no member has stated a rack. Then no partition is local to any member.
-    pub(super) fn is_empty(&self) -> bool {
-        self.members.is_empty()
-    }
-
     pub(super) fn rack_of_member(&self, member: &MemberId) -> Option<&str> {
         self.members.get(member).map(String::as_str)
     }
@@ -31,10 +26,5 @@ impl Racks {
     pub(super) fn racks_of_replicas(&self, tp: TopicPartition) -> impl Iterator<Item = &str> {
         let of = self.topics.get(tp.topic).and_then(|topic| topic.racks.get(tp.partition.get() as usize));
         of.into_iter().flatten().map(|rack| &**rack)
-    }
-
-    /// Returns whether the partition is local to the member: one of its replicas is in the member's rack.
-    pub(super) fn is_rack_local(&self, member: &MemberId, tp: TopicPartition) -> bool {
-        self.rack_of_member(member).is_some_and(|rack| self.racks_of_replicas(tp).any(|of| of == rack))
     }
 }

@@ -1,76 +1,69 @@
 //! The range assignor: contiguous ranges of partition numbers, topic by topic.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use highwater_types::{MemberId, TopicId, TopicPartition};
+use highwater_types::{PartitionId, TopicId, TopicPartition};
 
-use super::{Assignment, Racks};
+use super::subscriptions::SubscribedTopic;
+use super::{Assignment, Racks, Subscriptions};
 
-/// Topics grouped by their partition numbers and subscribers. Within a group, partitions with the same number go to the
-/// same member.
-type CoPartitioned<'a> = BTreeMap<(BTreeSet<u32>, Vec<&'a MemberId>), Vec<BTreeMap<u32, TopicPartition>>>;
-
-pub(super) fn assign_range(subscribed: &Assignment, racks: &Racks) -> Assignment {
-    let mut assigned: Assignment = subscribed.keys().map(|member| (member.clone(), BTreeSet::new())).collect();
-    for ((numbers, readers), topics) in group_co_partitioned(subscribed) {
-        let shares = share_out(&numbers, &readers, |member, number| {
-            topics.iter().all(|topic| topic.get(&number).is_some_and(|tp| racks.is_rack_local(member, *tp)))
-        });
-        for (member, share) in readers.into_iter().zip(shares) {
-            let partitions = topics.iter().flat_map(|topic| share.iter().filter_map(|number| topic.get(number)));
-            assigned.entry(member.clone()).or_default().extend(partitions);
+pub(super) fn assign_range(subscriptions: &Subscriptions, racks: &Racks) -> Assignment {
+    // Among topics with equal partitions and subscribers, partitions with the same number go to the same member.
+    let mut co_partitioned: BTreeMap<&SubscribedTopic, Vec<TopicId>> = BTreeMap::new();
+    subscriptions.topics.iter().for_each(|(id, topic)| co_partitioned.entry(topic).or_default().push(*id));
+    let mut held = vec![Vec::new(); subscriptions.members.len()];
+    for (topic, ids) in co_partitioned {
+        let with_number = |number: u32| ids.iter().map(move |id| TopicPartition::new(*id, PartitionId::new(number)));
+        let local_racks = |number: u32| {
+            let of_each = with_number(number).map(|tp| racks.racks_of_replicas(tp).collect::<BTreeSet<_>>());
+            of_each.reduce(|common, racks| &common & &racks).unwrap_or_default()
+        };
+        let readers = subscriptions.subscribers(topic);
+        let reader_racks: Vec<_> =
+            readers.iter().map(|member| racks.rack_of_member(&subscriptions.members[*member].0)).collect();
+        for (member, share) in readers.into_iter().zip(share_out(topic.partitions, &reader_racks, local_racks)) {
+            held[member].extend(share.into_iter().flat_map(with_number));
         }
     }
-    assigned
+    subscriptions.to_assignment(held)
 }
 
-fn group_co_partitioned(subscribed: &Assignment) -> CoPartitioned<'_> {
-    let mut topics: BTreeMap<TopicId, (BTreeMap<u32, TopicPartition>, Vec<&MemberId>)> = BTreeMap::new();
-    for (member, wanted) in subscribed {
-        for tp in wanted {
-            let (partitions, readers) = topics.entry(tp.topic).or_default();
-            partitions.insert(tp.partition.get(), *tp);
-            if readers.last() != Some(&member) {
-                readers.push(member);
-            }
-        }
+/// Divides the partition numbers among the subscribers, which are in these racks. Each gets as many as without racks.
+/// First it assigns numbers that are local to some subscribers but not to all, beginning with those that have the
+/// fewest local subscribers. The remaining numbers follow in their order.
+fn share_out<'a>(
+    partitions: u32,
+    readers: &[Option<&'a str>],
+    local_racks: impl Fn(u32) -> BTreeSet<&'a str>,
+) -> Vec<Vec<u32>> {
+    let (quotient, remainder) = (partitions as usize / readers.len(), partitions as usize % readers.len());
+    let quota = |reader: usize| quotient + usize::from(reader < remainder);
+    let mut by_rack: BTreeMap<&str, VecDeque<usize>> = BTreeMap::new();
+    for (reader, rack) in readers.iter().enumerate() {
+        rack.iter().for_each(|rack| by_rack.entry(rack).or_default().push_back(reader));
     }
-    let mut together = CoPartitioned::new();
-    for (partitions, readers) in topics.into_values() {
-        together.entry((partitions.keys().copied().collect(), readers)).or_default().push(partitions);
-    }
-    together
-}
-
-/// Divides the partition numbers among the subscribers. Each gets as many as without racks. First it assigns numbers
-/// that are local to some subscribers but not to all, beginning with those that have the fewest local subscribers. The
-/// remaining numbers follow in their order.
-fn share_out(
-    numbers: &BTreeSet<u32>,
-    readers: &[&MemberId],
-    is_rack_local: impl Fn(&MemberId, u32) -> bool,
-) -> Vec<BTreeSet<u32>> {
-    let quotient = numbers.len() / readers.len();
-    let remainder = numbers.len() % readers.len();
-    let quota = |index: usize| quotient + usize::from(index < remainder);
-    let mut shares = vec![BTreeSet::new(); readers.len()];
-    let mut left = numbers.clone();
-    let local_readers = |number: u32| -> Vec<usize> {
-        (0..readers.len()).filter(|index| is_rack_local(readers[*index], number)).collect()
+    let with_local_count = |number: u32| {
+        let local: usize = local_racks(number).iter().filter_map(|rack| by_rack.get(rack)).map(VecDeque::len).sum();
+        (local > 0 && local < readers.len()).then_some((local, number))
     };
-    let candidates = numbers.iter().map(|number| (*number, local_readers(*number)));
-    let mut constrained: Vec<_> =
-        candidates.filter(|(_, local)| !local.is_empty() && local.len() < readers.len()).collect();
-    constrained.sort_by_key(|(number, local)| (local.len(), *number));
-    for (number, local) in constrained {
-        if let Some(index) = local.into_iter().find(|index| shares[*index].len() < quota(*index)) {
-            shares[index].insert(number);
+    let mut constrained: Vec<_> = (0..partitions).filter_map(with_local_count).collect();
+    constrained.sort_unstable();
+    let mut shares = vec![Vec::new(); readers.len()];
+    let mut left: BTreeSet<u32> = (0..partitions).collect();
+    for (_, number) in constrained {
+        let first_with_room = |rack: &str| {
+            let readers = by_rack.get_mut(rack)?;
+            while readers.pop_front_if(|reader| shares[*reader].len() >= quota(*reader)).is_some() {}
+            readers.front().copied()
+        };
+        if let Some(reader) = local_racks(number).into_iter().filter_map(first_with_room).min() {
+            shares[reader].push(number);
             left.remove(&number);
         }
     }
     let mut left = left.into_iter();
-    for (index, share) in shares.iter_mut().enumerate() {
-        let missing = quota(index) - share.len();
+    for (reader, share) in shares.iter_mut().enumerate() {
+        let missing = quota(reader) - share.len();
         share.extend(left.by_ref().take(missing));
     }
     shares

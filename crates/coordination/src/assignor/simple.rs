@@ -1,10 +1,10 @@
 //! The assignor of share groups, in which several members can have the same partition (KIP-932).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use highwater_types::{MemberId, TopicId, TopicPartition};
+use highwater_types::{PartitionId, TopicId, TopicPartition};
 
-use super::Assignment;
+use super::{Assignment, Subscriptions};
 
 /// The name by which Kafka's tools know this assignor.
 pub const SHARE_ASSIGNOR: &str = "simple";
@@ -21,59 +21,52 @@ const MEMBERS_PER_PARTITION_MIN: usize = 16;
 /// topic or the group is small. Otherwise it reads some, because a fetch costs time for each of its partitions.
 ///
 /// Example: 100 members read 64 partitions. Each partition gets 100 × 16 / 64 = 25 members.
-pub fn assign_shared(subscribed: &Assignment, current: &Assignment) -> Assignment {
-    let mut topics: BTreeMap<TopicId, (BTreeSet<TopicPartition>, BTreeSet<&MemberId>)> = BTreeMap::new();
-    for (member, partitions) in subscribed {
-        for tp in partitions {
-            let (partitions, members) = topics.entry(tp.topic).or_default();
-            partitions.insert(*tp);
-            members.insert(member);
+pub fn assign_shared(subscriptions: &Subscriptions, current: &Assignment) -> Assignment {
+    let had: Vec<_> = subscriptions.members.iter().map(|(id, _)| current.get(id)).collect();
+    let mut held = vec![Vec::new(); subscriptions.members.len()];
+    for (id, topic) in &subscriptions.topics {
+        let with_numbers = |member: usize| (member, numbers_in(had[member], *id, topic.partitions));
+        let members: Vec<_> = subscriptions.subscribers(topic).into_iter().map(with_numbers).collect();
+        for (tp, readers) in topic.partitions_with_id(*id).zip(assign_topic(topic.partitions as usize, members)) {
+            readers.into_iter().for_each(|member| held[member].push(tp));
         }
     }
-    let mut assigned: Assignment = subscribed.keys().map(|member| (member.clone(), BTreeSet::new())).collect();
-    for (partitions, members) in topics.values() {
-        for (tp, readers) in assign_topic(partitions, members, current) {
-            readers.into_iter().for_each(|member| _ = assigned.entry(member.clone()).or_default().insert(tp));
-        }
-    }
-    assigned
+    subscriptions.to_assignment(held)
 }
 
-fn assign_topic<'a>(
-    partitions: &BTreeSet<TopicPartition>,
-    members: &BTreeSet<&'a MemberId>,
-    current: &Assignment,
-) -> BTreeMap<TopicPartition, BTreeSet<&'a MemberId>> {
-    let per_partition = (members.len() * PARTITIONS_PER_MEMBER).div_ceil(partitions.len());
+/// Returns the numbers below `count` of the partitions of one topic.
+fn numbers_in(partitions: Option<&BTreeSet<TopicPartition>>, topic: TopicId, count: u32) -> Vec<usize> {
+    let [first, end] = [0, count].map(|number| TopicPartition::new(topic, PartitionId::new(number)));
+    partitions.into_iter().flat_map(|all| all.range(first..end)).map(|tp| tp.partition.get() as usize).collect()
+}
+
+/// Returns the readers of each partition. `members` are the subscribers, with the partitions that they have now.
+fn assign_topic(partitions: usize, members: Vec<(usize, Vec<usize>)>) -> Vec<BTreeSet<usize>> {
+    let per_partition = (members.len() * PARTITIONS_PER_MEMBER).div_ceil(partitions);
     let per_partition = per_partition.max(MEMBERS_PER_PARTITION_MIN).min(members.len());
-    let kept_max = per_partition * partitions.len() / members.len();
-    let mut readers: BTreeMap<_, _> = partitions.iter().map(|tp| (*tp, BTreeSet::new())).collect();
-    let mut by_load: BTreeSet<(usize, &MemberId)> = BTreeSet::new();
-    let had = |member: &MemberId| current.get(member).into_iter().flatten().filter(|tp| partitions.contains(tp));
-    let mut holders: BTreeMap<TopicPartition, usize> = BTreeMap::new();
-    members.iter().flat_map(|member| had(member)).for_each(|tp| *holders.entry(*tp).or_default() += 1);
-    for member in members {
+    let kept_max = per_partition * partitions / members.len();
+    let mut readers = vec![BTreeSet::new(); partitions];
+    let mut by_load: BTreeSet<(usize, usize)> = BTreeSet::new();
+    let mut holders = vec![0_usize; partitions];
+    members.iter().flat_map(|(_, had)| had).for_each(|partition| holders[*partition] += 1);
+    for (member, mut had) in members {
         // Members give up the partitions that most others have. If all gave up the same ones, a new member would get
         // few.
-        let mut candidates: Vec<TopicPartition> = had(member).copied().collect();
-        candidates.sort_by_cached_key(|tp| holders[tp]);
+        had.sort_by_key(|partition| holders[*partition]);
         let mut load = 0;
-        for tp in candidates {
-            if let Some(readers) =
-                readers.get_mut(&tp).filter(|readers| load < kept_max && readers.len() < per_partition)
-            {
-                readers.insert(*member);
+        for partition in had {
+            if load < kept_max && readers[partition].len() < per_partition {
+                readers[partition].insert(member);
                 load += 1;
             } else {
-                holders.entry(tp).and_modify(|count| *count -= 1);
+                holders[partition] -= 1;
             }
         }
         by_load.insert((load, member));
     }
-    for readers in readers.values_mut() {
-        while readers.len() < per_partition
-            && let Some(&(load, member)) = by_load.iter().find(|(_, member)| !readers.contains(member))
-        {
+    for readers in &mut readers {
+        let others = by_load.iter().filter(|(_, member)| !readers.contains(member));
+        for (load, member) in others.take(per_partition - readers.len()).copied().collect::<Vec<_>>() {
             readers.insert(member);
             by_load.remove(&(load, member));
             by_load.insert((load + 1, member));
@@ -84,9 +77,15 @@ fn assign_topic<'a>(
 
 #[cfg(test)]
 mod tests {
-    use highwater_types::PartitionId;
+    use std::collections::BTreeMap;
+
+    use highwater_types::MemberId;
 
     use super::*;
+
+    fn assign_shared(subscribed: &Assignment, current: &Assignment) -> Assignment {
+        super::assign_shared(&crate::assignor::tests::subscriptions(subscribed), current)
+    }
 
     fn subscribed(members: usize, partitions: u32) -> Assignment {
         let all = (0..partitions).map(|index| TopicPartition::new(TopicId::from_u128(1), PartitionId::new(index)));

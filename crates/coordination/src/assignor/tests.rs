@@ -20,6 +20,17 @@ fn equal_subscriptions(members: usize, counts: [u32; 2]) -> Assignment {
     (0..members).map(|number| (member(number), all.clone())).collect()
 }
 
+pub(super) fn subscriptions(subscribed: &Assignment) -> Subscriptions {
+    let counts = |all: &&BTreeSet<TopicPartition>| all.iter().map(|tp| (tp.topic, tp.partition.get() + 1)).collect();
+    Subscriptions::new(subscribed.iter().collect(), counts)
+}
+
+impl Assignor {
+    fn assign_to(self, subscribed: &Assignment, current: &Assignment, racks: &Racks) -> Assignment {
+        self.assign(&subscriptions(subscribed), current, racks)
+    }
+}
+
 fn check_complete(subscribed: &Assignment, assigned: &Assignment) {
     let mut seen = BTreeSet::new();
     for (member, held) in assigned {
@@ -45,15 +56,15 @@ fn moved(before: &Assignment, after: &Assignment) -> usize {
 
 #[test]
 fn a_new_member_takes_its_fair_share_and_nothing_else_moves() {
-    let three = Assignor::Uniform.assign(&equal_subscriptions(3, [30, 30]), &Assignment::new(), &Racks::default());
-    let four = Assignor::Uniform.assign(&equal_subscriptions(4, [30, 30]), &three, &Racks::default());
+    let three = Assignor::Uniform.assign_to(&equal_subscriptions(3, [30, 30]), &Assignment::new(), &Racks::default());
+    let four = Assignor::Uniform.assign_to(&equal_subscriptions(4, [30, 30]), &three, &Racks::default());
     check_complete(&equal_subscriptions(4, [30, 30]), &four);
     assert_eq!((spread(&four), moved(&three, &four)), (0, 15));
 }
 
 #[test]
 fn range_gives_partitions_with_the_same_number_to_the_same_member() {
-    let assigned = Assignor::Range.assign(&equal_subscriptions(2, [4, 4]), &Assignment::new(), &Racks::default());
+    let assigned = Assignor::Range.assign_to(&equal_subscriptions(2, [4, 4]), &Assignment::new(), &Racks::default());
     let numbers = |topic: u128| -> Vec<u32> {
         let of = assigned[&member(0)].iter().filter(|tp| tp.topic == TopicId::from_u128(topic));
         of.map(|tp| tp.partition.get()).collect()
@@ -63,10 +74,11 @@ fn range_gives_partitions_with_the_same_number_to_the_same_member() {
 
 #[test]
 fn uniform_moves_only_the_partitions_of_a_member_that_left_a_group_of_a_hundred() {
-    let before = Assignor::Uniform.assign(&equal_subscriptions(100, [500, 500]), &Assignment::new(), &Racks::default());
+    let before =
+        Assignor::Uniform.assign_to(&equal_subscriptions(100, [500, 500]), &Assignment::new(), &Racks::default());
     let mut subscribed = equal_subscriptions(100, [500, 500]);
     subscribed.remove(&member(7));
-    let after = Assignor::Uniform.assign(&subscribed, &before, &Racks::default());
+    let after = Assignor::Uniform.assign_to(&subscribed, &before, &Racks::default());
     check_complete(&subscribed, &after);
     assert_eq!((spread(&before), moved(&before, &after)), (0, 10));
     assert!(spread(&after) <= 1);
@@ -88,14 +100,16 @@ fn racks(members: &[Option<usize>], replicas: [&[u8]; 2]) -> Racks {
 
 fn rack_local(assigned: &Assignment, racks: &Racks) -> BTreeSet<TopicPartition> {
     let of = assigned.iter().flat_map(|(member, held)| held.iter().map(move |tp| (member, *tp)));
-    of.filter(|(member, tp)| racks.is_rack_local(member, *tp)).map(|(_, tp)| tp).collect()
+    of.filter(|(member, tp)| racks.racks_of_replicas(*tp).any(|rack| Some(rack) == racks.rack_of_member(member)))
+        .map(|(_, tp)| tp)
+        .collect()
 }
 
 #[test]
 fn a_new_member_takes_the_partitions_of_its_rack_and_nothing_else_moves() {
     let racks = racks(&[Some(0), Some(1)], [&[1, 2, 1, 2, 1, 2], &[]]);
-    let one = Assignor::Uniform.assign(&equal_subscriptions(1, [6, 0]), &Assignment::new(), &racks);
-    let two = Assignor::Uniform.assign(&equal_subscriptions(2, [6, 0]), &one, &racks);
+    let one = Assignor::Uniform.assign_to(&equal_subscriptions(1, [6, 0]), &Assignment::new(), &racks);
+    let two = Assignor::Uniform.assign_to(&equal_subscriptions(2, [6, 0]), &one, &racks);
     let numbers: Vec<_> = two[&member(1)].iter().map(|tp| tp.partition.get()).collect();
     assert_eq!((numbers, rack_local(&two, &racks).len(), moved(&one, &two)), (vec![1, 3, 5], 6, 3));
 }
@@ -104,17 +118,17 @@ fn a_new_member_takes_the_partitions_of_its_rack_and_nothing_else_moves() {
 fn only_partitions_whose_replicas_changed_racks_move() {
     let members = [Some(0), Some(0), Some(1), Some(1)];
     let before = racks(&members, [&[1, 1, 1, 1, 2, 2, 2, 2], &[]]);
-    let had = Assignor::Uniform.assign(&equal_subscriptions(4, [8, 0]), &Assignment::new(), &before);
+    let had = Assignor::Uniform.assign_to(&equal_subscriptions(4, [8, 0]), &Assignment::new(), &before);
     assert_eq!(rack_local(&had, &before).len(), 8);
     let after = racks(&members, [&[2, 1, 1, 1, 1, 2, 2, 2], &[]]);
-    let has = Assignor::Uniform.assign(&equal_subscriptions(4, [8, 0]), &had, &after);
+    let has = Assignor::Uniform.assign_to(&equal_subscriptions(4, [8, 0]), &had, &after);
     assert_eq!((rack_local(&has, &after).len(), moved(&had, &has), spread(&has)), (8, 2, 0));
 }
 
 #[test]
 fn range_treats_a_number_as_local_only_if_all_its_partitions_are() {
     let racks = racks(&[Some(0), Some(1)], [&[2, 3, 1, 2], &[2, 2, 1, 3]]);
-    let assigned = Assignor::Range.assign(&equal_subscriptions(2, [4, 4]), &Assignment::new(), &racks);
+    let assigned = Assignor::Range.assign_to(&equal_subscriptions(2, [4, 4]), &Assignment::new(), &racks);
     let numbers = |topic: u128| -> Vec<u32> {
         let of = assigned[&member(1)].iter().filter(|tp| tp.topic == TopicId::from_u128(topic));
         of.map(|tp| tp.partition.get()).collect()
@@ -133,9 +147,28 @@ fn a_hundred_members_that_changed_racks_all_get_local_partitions() {
     let replicas: Vec<u8> = (0..5000).map(|n| 1 + u8::from(n % 2 == 1)).collect();
     let before = racks(&members(0), [&replicas, &replicas]);
     let after = racks(&members(1), [&replicas, &replicas]);
-    let had = Assignor::Uniform.assign(&subscribed, &Assignment::new(), &before);
-    let has = Assignor::Uniform.assign(&subscribed, &had, &after);
+    let had = Assignor::Uniform.assign_to(&subscribed, &Assignment::new(), &before);
+    let has = Assignor::Uniform.assign_to(&subscribed, &had, &after);
     assert_eq!((rack_local(&had, &before).len(), rack_local(&has, &after).len()), (10_000, 10_000));
+}
+
+/// With a set of partitions for each member, this would need 10 GB.
+#[test]
+fn ten_thousand_members_share_fifty_thousand_partitions() {
+    let ids: Vec<_> = (0..10_000).map(member).collect();
+    let of = |ids: &[MemberId]| {
+        let topics = |(): &()| [1, 2].map(|topic| (TopicId::from_u128(topic), 25_000)).into();
+        Subscriptions::new(ids.iter().map(|id| (id, ())).collect(), topics)
+    };
+    // Rack z has no replicas, so a third of the partitions can't become local.
+    let replicas: Vec<u8> = (0..25_000).map(|n| 1 << (n % 2)).collect();
+    let racks = racks(&(0..ids.len()).map(|n| Some(n % 3)).collect::<Vec<_>>(), [&replicas, &replicas]);
+    let alone = Assignor::Uniform.assign(&of(&ids[..1]), &Assignment::new(), &racks);
+    for (assignor, spread_max) in [(Assignor::Uniform, 0), (Assignor::Range, 2)] {
+        let assigned = assignor.assign(&of(&ids), &alone, &racks);
+        assert_eq!((assigned.values().map(BTreeSet::len).sum(), spread(&assigned)), (50_000_usize, spread_max));
+        assert!(rack_local(&assigned, &racks).len() > 33_000, "{assignor:?}");
+    }
 }
 
 fn bits(count: usize) -> impl Strategy<Value = Vec<u8>> {
@@ -158,26 +191,26 @@ proptest! {
         let counts = counts.map(|count| count as u32);
         let count = members.len().saturating_sub(joins).max(1);
         let subscribed = equal_subscriptions(count, counts);
-        let ranges = Assignor::Range.assign(&subscribed, &Assignment::new(), &racks);
+        let ranges = Assignor::Range.assign_to(&subscribed, &Assignment::new(), &racks);
         check_complete(&subscribed, &ranges);
-        let plain = Assignor::Range.assign(&subscribed, &Assignment::new(), &Racks::default());
+        let plain = Assignor::Range.assign_to(&subscribed, &Assignment::new(), &Racks::default());
         let lengths = |of: &Assignment| of.values().map(BTreeSet::len).collect::<Vec<_>>();
         prop_assert_eq!(lengths(&ranges), lengths(&plain));
-        let before = Assignor::Uniform.assign(&subscribed, &Assignment::new(), &racks);
+        let before = Assignor::Uniform.assign_to(&subscribed, &Assignment::new(), &racks);
         check_complete(&subscribed, &before);
         prop_assert!(spread(&before) <= 1);
-        let again = Assignor::Uniform.assign(&subscribed, &before, &racks);
+        let again = Assignor::Uniform.assign_to(&subscribed, &before, &racks);
         prop_assert_eq!(&again, &before, "a partition moved without a reason");
         // The replicas move to other racks. A partition moves only if it becomes local, or in exchange for one that
         // does.
-        let after = Assignor::Uniform.assign(&subscribed, &before, &later);
+        let after = Assignor::Uniform.assign_to(&subscribed, &before, &later);
         check_complete(&subscribed, &after);
         prop_assert!(spread(&after) <= 1);
         let had = rack_local(&before, &later);
         let has = rack_local(&after, &later);
         prop_assert!(has.is_superset(&had), "a partition stopped being local");
         prop_assert!(moved(&before, &after) <= 2 * (has.len() - had.len()));
-        let again = Assignor::Uniform.assign(&subscribed, &after, &later);
+        let again = Assignor::Uniform.assign_to(&subscribed, &after, &later);
         prop_assert_eq!(&again, &after, "a partition moved without a reason");
         // Members leave and join.
         let mut changed = equal_subscriptions(members.len().max(count), counts);
@@ -185,7 +218,7 @@ proptest! {
         if changed.is_empty() {
             return Ok(());
         }
-        let after = Assignor::Uniform.assign(&changed, &before, &racks);
+        let after = Assignor::Uniform.assign_to(&changed, &before, &racks);
         check_complete(&changed, &after);
         prop_assert!(spread(&after) <= 1);
         let left = before.get(&member(leaves)).map_or(0, BTreeSet::len);
@@ -207,10 +240,10 @@ proptest! {
         let few = equal_subscriptions(members.len().saturating_sub(joins).max(1), counts);
         let all = equal_subscriptions(members.len(), counts);
         for assignor in [Assignor::Uniform, Assignor::Range] {
-            let before = assignor.assign(&few, &Assignment::new(), &Racks::default());
-            prop_assert_eq!(&assignor.assign(&few, &Assignment::new(), &racks), &before);
-            let after = assignor.assign(&all, &before, &Racks::default());
-            prop_assert_eq!(assignor.assign(&all, &before, &racks), after);
+            let before = assignor.assign_to(&few, &Assignment::new(), &Racks::default());
+            prop_assert_eq!(&assignor.assign_to(&few, &Assignment::new(), &racks), &before);
+            let after = assignor.assign_to(&all, &before, &Racks::default());
+            prop_assert_eq!(assignor.assign_to(&all, &before, &racks), after);
         }
     }
 
@@ -236,7 +269,7 @@ proptest! {
                 (Assignor::Uniform, &current),
             ]
         {
-            let assigned = assignor.assign(&subscribed, current, &racks);
+            let assigned = assignor.assign_to(&subscribed, current, &racks);
             check_complete(&subscribed, &assigned);
             prop_assert_eq!((rack_local(&assigned, &racks).len(), spread(&assigned)), (count, 0));
         }
@@ -258,9 +291,9 @@ proptest! {
             })
             .collect();
         for assignor in [Assignor::Uniform, Assignor::Range] {
-            let assigned = assignor.assign(&subscribed, &Assignment::new(), &racks);
+            let assigned = assignor.assign_to(&subscribed, &Assignment::new(), &racks);
             check_complete(&subscribed, &assigned);
-            prop_assert_eq!(&assignor.assign(&subscribed, &assigned, &racks), &assigned);
+            prop_assert_eq!(&assignor.assign_to(&subscribed, &assigned, &racks), &assigned);
         }
     }
 
@@ -270,18 +303,18 @@ proptest! {
     ) {
         let subscribed = equal_subscriptions(members, counts);
         for assignor in [Assignor::Uniform, Assignor::Range] {
-            check_complete(&subscribed, &assignor.assign(&subscribed, &Assignment::new(), &Racks::default()));
+            check_complete(&subscribed, &assignor.assign_to(&subscribed, &Assignment::new(), &Racks::default()));
         }
-        let before = Assignor::Uniform.assign(&subscribed, &Assignment::new(), &Racks::default());
+        let before = Assignor::Uniform.assign_to(&subscribed, &Assignment::new(), &Racks::default());
         prop_assert!(spread(&before) <= 1);
-        let again = Assignor::Uniform.assign(&subscribed, &before, &Racks::default());
+        let again = Assignor::Uniform.assign_to(&subscribed, &before, &Racks::default());
         prop_assert_eq!(&again, &before, "a partition moved without a reason");
         let mut changed = equal_subscriptions(members + joins, counts);
         changed.remove(&member(leaves));
         if changed.is_empty() {
             return Ok(());
         }
-        let after = Assignor::Uniform.assign(&changed, &before, &Racks::default());
+        let after = Assignor::Uniform.assign_to(&changed, &before, &Racks::default());
         check_complete(&changed, &after);
         prop_assert!(spread(&after) <= 1);
         // At most these may move: the partitions of the member that left, and a fair share for each new member.
@@ -304,7 +337,7 @@ proptest! {
             })
             .collect();
         for assignor in [Assignor::Uniform, Assignor::Range] {
-            check_complete(&subscribed, &assignor.assign(&subscribed, &Assignment::new(), &Racks::default()));
+            check_complete(&subscribed, &assignor.assign_to(&subscribed, &Assignment::new(), &Racks::default()));
         }
     }
 }

@@ -1,111 +1,84 @@
 //! The uniform assignor: equal numbers of partitions, and as few moves as possible.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use highwater_types::{MemberId, TopicPartition};
-
 use super::rack_locality::improve_rack_locality;
-use super::{Assignment, Racks};
+use super::table::Table;
+use super::{Assignment, Racks, Subscriptions};
 
-type Counts<'a> = BTreeMap<&'a MemberId, usize>;
-
-pub(super) fn assign_uniform(subscribed: &Assignment, current: &Assignment, racks: &Racks) -> Assignment {
-    let mut assigned: Assignment = subscribed.keys().map(|member| (member.clone(), BTreeSet::new())).collect();
-    let mut taken = BTreeSet::new();
-    for (member, wanted) in subscribed {
-        let Some(held) = current.get(member) else { continue };
-        let kept: BTreeSet<_> = held.iter().filter(|tp| wanted.contains(tp) && !taken.contains(*tp)).copied().collect();
-        taken.extend(kept.iter().copied());
-        assigned.insert(member.clone(), kept);
-    }
-    let mut readers: BTreeMap<TopicPartition, Vec<&MemberId>> = BTreeMap::new();
-    for (member, wanted) in subscribed {
-        wanted.iter().filter(|tp| !taken.contains(*tp)).for_each(|tp| readers.entry(*tp).or_default().push(member));
-    }
-    let mut counts: Counts<'_> =
-        subscribed.keys().map(|member| (member, assigned.get(member).map_or(0, BTreeSet::len))).collect();
-    let all = taken.len() + readers.len();
-    let fair_share = all / subscribed.values().filter(|wanted| !wanted.is_empty()).count().max(1);
-    assign_rack_local(&mut readers, &mut assigned, &mut counts, fair_share, racks);
-    for (tp, readers) in readers {
+pub(super) fn assign_uniform(subscriptions: &Subscriptions, current: &Assignment, racks: &Racks) -> Assignment {
+    let mut table = Table::new(subscriptions, current, racks);
+    assign_rack_local(&mut table);
+    for partition in unassigned(&table) {
         // Takes the subscriber with the fewest partitions. Of those with equally many it prefers a local one, then the
         // first by id.
-        let order = |member: &&MemberId| (counts[*member], !racks.is_rack_local(member, tp));
-        let Some(least) = readers.into_iter().min_by_key(order) else { continue };
-        *counts.entry(least).or_default() += 1;
-        assigned.entry(least.clone()).or_default().insert(tp);
+        let least = table
+            .subscribers(table.partitions[partition].kind)
+            .filter_map(|(pool, is_local)| pool.members.first().map(|&(count, member)| (count, !is_local, member)));
+        let (.., member) = least.min().expect("each partition has a subscriber");
+        table.assign(partition, member);
     }
-    balance(subscribed, &mut assigned, &mut counts, racks);
+    balance(&mut table);
     // Each round either evens out the numbers of partitions, or makes more partitions local at the same numbers. So the
     // loop ends.
-    while improve_rack_locality(subscribed, current, &mut assigned, racks) {
-        counts.iter_mut().for_each(|(member, count)| *count = assigned.get(*member).map_or(0, BTreeSet::len));
-        if !balance(subscribed, &mut assigned, &mut counts, racks) {
-            break;
-        }
-    }
-    assigned
+    while improve_rack_locality(&mut table) && balance(&mut table) {}
+    table.into_assignment(subscriptions)
 }
 
-/// Assigns partitions that are local to some of their subscribers but not to all. A member gets at most `fair_share`
-/// partitions here, because it would have that many in any case.
-fn assign_rack_local<'a>(
-    readers: &mut BTreeMap<TopicPartition, Vec<&'a MemberId>>,
-    assigned: &mut Assignment,
-    counts: &mut Counts<'a>,
-    fair_share: usize,
-    racks: &Racks,
-) {
-    if racks.is_empty() {
-        return;
-    }
-    let with_local_readers = |(tp, readers): (&TopicPartition, &Vec<&'a MemberId>)| {
-        let local: Vec<&MemberId> = readers.iter().filter(|member| racks.is_rack_local(member, *tp)).copied().collect();
-        (!local.is_empty() && local.len() < readers.len()).then_some((*tp, local))
+fn unassigned(table: &Table) -> Vec<usize> {
+    (0..table.partitions.len()).filter(|partition| table.partitions[*partition].owner.is_none()).collect()
+}
+
+/// Assigns partitions that are local to some of their subscribers but not to all, beginning with those that have the
+/// fewest local ones. A member gets at most its fair share here, because it would have that many in any case.
+fn assign_rack_local(table: &mut Table) {
+    let fair_share = table.partitions.len() / table.subscriber_count().max(1);
+    let with_local_count = |partition: usize| {
+        let kind = table.partitions[partition].kind;
+        let local: usize = table.local_subscribers(kind).map(|pool| pool.members.len()).sum();
+        (local > 0 && table.subscribers(kind).any(|(_, is_local)| !is_local)).then_some((local, partition))
     };
-    let mut constrained: Vec<_> = readers.iter().filter_map(with_local_readers).collect();
-    constrained.sort_by_key(|(tp, local)| (local.len(), *tp));
-    for (tp, local) in constrained {
-        let below_fair_share = local.into_iter().filter(|member| counts[*member] < fair_share);
-        let Some(least) = below_fair_share.min_by_key(|member| counts[*member]) else { continue };
-        *counts.entry(least).or_default() += 1;
-        assigned.entry(least.clone()).or_default().insert(tp);
-        readers.remove(&tp);
+    let mut constrained: Vec<_> = unassigned(table).into_iter().filter_map(with_local_count).collect();
+    constrained.sort_unstable();
+    for (_, partition) in constrained {
+        let least = table.least_loaded_local(table.partitions[partition].kind);
+        if let Some((_, member)) = least.filter(|(count, _)| *count < fair_share) {
+            table.assign(partition, member);
+        }
     }
 }
 
 /// Moves partitions from members with many to members with few, as long as the two differ by at least two. Returns
 /// whether any partition has moved.
-fn balance<'a>(subscribed: &'a Assignment, assigned: &mut Assignment, counts: &mut Counts<'a>, racks: &Racks) -> bool {
+fn balance(table: &mut Table) -> bool {
     let mut has_moved = false;
-    loop {
-        let mut by_count: Vec<(usize, &MemberId)> = counts.iter().map(|(member, count)| (*count, *member)).collect();
-        by_count.sort();
-        let mut found = None;
-        'search: for (few, poor) in &by_count {
-            for (many, rich) in by_count.iter().rev() {
-                if *many < few + 2 {
-                    break;
-                }
-                // Prefers a partition that becomes local by the move. Of equally good ones, `max_by_key` takes the
-                // last.
-                let gain = |tp: &TopicPartition| {
-                    i8::from(racks.is_rack_local(poor, *tp)) - i8::from(racks.is_rack_local(rich, *tp))
-                };
-                let of_rich = assigned.get(*rich).into_iter().flatten().copied();
-                if let Some(tp) = of_rich.filter(|tp| subscribed[*poor].contains(tp)).max_by_key(gain) {
-                    found = Some((*rich, *poor, tp));
-                    break 'search;
-                }
-            }
-        }
-        let Some((rich, poor, tp)) = found else { return has_moved };
+    while balance_once(table) {
         has_moved = true;
-        if let Some(held) = assigned.get_mut(rich) {
-            held.remove(&tp);
-        }
-        assigned.entry(poor.clone()).or_default().insert(tp);
-        *counts.entry(rich).or_default() -= 1;
-        *counts.entry(poor).or_default() += 1;
     }
+    has_moved
+}
+
+/// Gives partitions to the member with the fewest, again and again. A member that can take none is left out from then
+/// on, so that it is not asked for each move of the others.
+fn balance_once(table: &mut Table) -> bool {
+    let mut takers = table.by_count.clone();
+    let mut has_moved = false;
+    while let Some((few, taker)) = takers.pop_first() {
+        let mut givers = table.by_count.iter().rev().take_while(|(many, _)| *many >= few + 2);
+        let found = givers.find_map(|&(many, giver)| Some((many, giver, choose_move(table, giver, taker)?)));
+        let Some((many, giver, partition)) = found else { continue };
+        table.assign(partition, taker);
+        takers.insert((few + 1, taker));
+        if takers.remove(&(many, giver)) {
+            takers.insert((many - 1, giver));
+        }
+        has_moved = true;
+    }
+    has_moved
+}
+
+/// Returns a partition of `giver` that `taker` can read. Prefers one that becomes local by the move, then the last.
+fn choose_move(table: &Table, giver: usize, taker: usize) -> Option<usize> {
+    let buckets = table.members[giver].buckets.iter().filter(|(bucket, _)| table.subscribes(taker, bucket.kind));
+    let gain = |kind: usize| i8::from(table.is_rack_local(taker, kind)) - i8::from(table.is_rack_local(giver, kind));
+    let best = buckets.filter_map(|(bucket, held)| Some((gain(bucket.kind), *held.last()?))).max();
+    best.map(|(_, partition)| partition)
 }

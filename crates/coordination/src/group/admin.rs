@@ -70,8 +70,8 @@ impl GroupShard {
         partitions: &[TopicPartition],
     ) -> Result<Vec<CoordinatorRecord>, Error> {
         let entry = self.groups.find(id)?;
-        let subscribed = entry.group.subscribed_partitions(&self.topics);
-        if partitions.iter().any(|tp| subscribed.values().any(|wanted| wanted.contains(tp))) {
+        let subscribed = entry.group.subscriptions(&self.topics);
+        if partitions.iter().any(|tp| subscribed.contains(tp)) {
             return Err(Error::SubscribedToTopic(id.clone()));
         }
         if let Some(classic) = self.classic.get(id).filter(|classic| classic.has_members()) {
@@ -97,7 +97,7 @@ impl GroupShard {
             None if is_live => return Err(Error::NonEmpty(id.clone())),
             _ => self.groups.find(id)?,
         };
-        if is_live || entry.has_members() || !entry.pending.is_empty() {
+        if is_live || entry.has_members() || entry.offsets.has_pending() {
             return Err(Error::NonEmpty(id.clone()));
         }
         Ok(tombstones(id, entry, entry.offsets.keys().copied().collect()))
@@ -120,7 +120,7 @@ impl ReplayedGroup {
 /// Returns the tombstones that remove these offsets, and the group itself if nothing else is left of it.
 pub(super) fn tombstones(id: &GroupId, entry: &ReplayedGroup, offsets: Vec<TopicPartition>) -> Vec<CoordinatorRecord> {
     let mut records: Vec<_> = offsets.iter().map(|tp| record::offset(id, tp, None)).collect();
-    if offsets.len() == entry.offsets.len() && !entry.has_members() && entry.pending.is_empty() {
+    if offsets.len() == entry.offsets.len() && !entry.has_members() && !entry.offsets.has_pending() {
         records.extend(entry.start_tombstones(id, entry.empty_starts.keys()));
         records.extend(record::changes(id, &entry.group, &Group::default()));
         records.extend(entry.classic.iter().map(|_| record::classic(id, None)));

@@ -74,7 +74,7 @@ impl GroupShard {
             self.check_record_size(&known.subscription, &request)?;
         }
         if changed {
-            after.assign_after_member_change(&self.topics);
+            self.assign_after_heartbeat(now, &id, &mut after, &member);
         }
         after.empty_since = None;
         let Some(known) = after.members.get(&member).cloned() else {
@@ -111,15 +111,12 @@ impl GroupShard {
             let at = is_revoking.then(|| now.elapsed + next.rebalance_timeout);
             self.timers.set(&id, Timer::Rebalance(member.clone()), at);
         }
-        if next != *known {
-            after.members.insert(member, Arc::new(next));
-        }
-        let mut records = record::changes(&id, &before, &after);
-        if joins {
-            records.extend(self.finish_upgrade(now, &id, &after));
-        }
+        let upgrade = if joins { self.finish_upgrade(now, &id, &after).into_iter().collect() } else { Vec::new() };
+        let (epoch, empty_since) = (after.epoch, after.empty_since);
+        let mut records = record::changes_with_member(&id, &before, after, &member, next);
+        records.extend(upgrade);
         if records.is_empty() && self.lease_renewed_at.is_none_or(|at| at + self.config.lease_period() <= now.elapsed) {
-            records.push(record::group(&id, after.epoch, after.empty_since));
+            records.push(record::group(&id, epoch, empty_since));
         }
         if !records.is_empty() {
             self.lease_renewed_at = Some(now.elapsed);
@@ -139,14 +136,13 @@ impl GroupShard {
     /// Adds a member to the group, or lets a known one begin again. Returns whether the group needs a new target
     /// assignment.
     fn join_member(&mut self, group: &mut Group, request: &Heartbeat) -> Result<bool, Error> {
-        if group.members.contains_key(&request.member) {
+        if let Some(known) = group.members.get(&request.member) {
             reach::mark(Mark::MemberJoinsAgain);
             // The response to the first join was lost, or the member has restarted. It begins again with the first
             // epoch.
-            if let Some(member) = group.members.get_mut(&request.member) {
-                let member = Arc::make_mut(member);
-                (member.epoch, member.previous_epoch) = (MemberEpoch::FIRST, MemberEpoch::FIRST);
-            }
+            let again =
+                Member { epoch: MemberEpoch::FIRST, previous_epoch: MemberEpoch::FIRST, ..Member::clone(known) };
+            group.members.insert(request.member.clone(), Arc::new(again));
             return update_member(group, request, &self.topics, &mut self.patterns);
         }
         if request.subscription == SubscriptionChange::default() {
@@ -267,12 +263,11 @@ impl GroupShard {
                 let why = if known.epoch == MemberEpoch::LEAVE_STATIC { MemberChangeKind::Left } else { why };
                 self.note_change(now, id, why, (member, &known));
             }
-            after.target.remove(member);
             self.forget_member(id, member);
         }
         let classic = self.downgrade_if_all_classic(now, id, &mut after);
         if classic.is_none() {
-            after.assign_after_member_change(&self.topics);
+            self.assign_after_leave(now, id, &mut after);
             if after.members.is_empty() {
                 after.empty_since = Some(now.wall);
             }

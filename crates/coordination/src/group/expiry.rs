@@ -60,7 +60,7 @@ impl GroupShard {
             !self.classic.contains_key(*id) && !entry.has_members() && !entry.group.is_share
         };
         for (id, entry) in self.groups.iter().filter(unused) {
-            if entry.pending.is_empty() && entry.last_use().is_none_or(|at| at < cutoff) {
+            if !entry.offsets.has_pending() && entry.last_use().is_none_or(|at| at < cutoff) {
                 idle.push((id, entry));
             } else if self.expires_by_time(id) {
                 let expired = entry.offsets_unused_since(cutoff);
@@ -141,7 +141,7 @@ impl GroupShard {
 impl ReplayedGroup {
     /// Returns the time of the last commit, or at which the last member left if that is later.
     pub(super) fn last_use(&self) -> Option<TimestampMs> {
-        self.offsets.values().map(|offset| offset.at).max().max(self.group.empty_since)
+        self.offsets.last_commit().max(self.group.empty_since)
     }
 
     /// Returns the partitions that have had neither a member nor a commit since `cutoff`.
@@ -149,7 +149,7 @@ impl ReplayedGroup {
         if self.group.empty_since.is_some_and(|since| since >= cutoff) {
             return Vec::new();
         }
-        let expired = self.offsets.iter().filter(|(tp, offset)| offset.at < cutoff && !self.is_pending(tp));
+        let expired = self.offsets.iter().filter(|(tp, offset)| offset.at < cutoff && !self.offsets.is_pending(tp));
         expired.map(|(tp, _)| *tp).collect()
     }
 }

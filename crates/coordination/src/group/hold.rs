@@ -37,7 +37,7 @@ const MARGIN: Duration = Duration::from_millis(50);
 /// their applications are busy.
 const SHORT_INTERVALS_MAX: u8 = 5;
 /// The sizes of groups whose heartbeats are held. The others keep the configured interval: nobody waits for a member
-/// that is alone, and the cost of a heartbeat grows with its group.
+/// that is alone, and each change of a group is searched for news for all its held members.
 const HELD_GROUP_SIZES: RangeInclusive<usize> = 2..=300;
 
 type Replies = Vec<(RequestId, Result<Response, Error>)>;
@@ -195,7 +195,8 @@ impl GroupShard {
         short_intervals.take_if(|_| request.owned.is_some() && request.subscription == SubscriptionChange::default());
         let had_short_interval = short_intervals.is_some();
         let left = if request.epoch == MemberEpoch::FIRST { Some(SHORT_INTERVALS_MAX) } else { *short_intervals };
-        let is_waiting = next.assigned.is_empty() && !group.target_of(&request.member).is_empty();
+        let is_waiting =
+            next.assigned.is_empty() && group.target.get(&request.member).is_none_or(|target| !target.is_empty());
         *short_intervals = left.filter(|_| is_waiting && !pace.hold.is_zero()).and_then(|left| left.checked_sub(1));
         let has_confirmed = request.epoch != MemberEpoch::FIRST
             && request.owned.as_ref().map_or(*progress != Progress::Unconfirmed, |owned| *owned == known.assignment());

@@ -23,7 +23,7 @@ impl Group {
             members.is_empty() || empty_since.is_none(),
             "group {id} has members, and is empty since {empty_since:?}"
         );
-        for (member_id, member) in members {
+        for (member_id, member) in members.iter() {
             let old = before.members.get(member_id);
             if old.is_none_or(|old| !Arc::ptr_eq(old, member)) {
                 self.check_member(id, member_id, member, old.map(Arc::as_ref));
@@ -31,7 +31,7 @@ impl Group {
         }
         if before.epoch != *epoch {
             let mut targeted = BTreeSet::new();
-            for (member_id, partitions) in target {
+            for (member_id, partitions) in target.iter() {
                 invariant!(
                     members.contains_key(member_id) && partitions.iter().all(|tp| targeted.insert(*tp)),
                     "group {id} has the members {:?} and the target {target:?}",
@@ -42,7 +42,10 @@ impl Group {
     }
 
     /// Checks a member that has joined or changed. Above all, it has got no partition that another member owns (P5).
-    fn check_member(&self, id: &GroupId, member_id: &MemberId, member: &Member, before: Option<&Member>) {
+    pub(super) fn check_member(&self, id: &GroupId, member_id: &MemberId, member: &Member, before: Option<&Member>) {
+        if !invariant::are_checked() || self.is_share {
+            return;
+        }
         let Member { epoch, assigned, revoking, instance, .. } = member;
         invariant!(
             epoch.get() <= self.epoch && revoking.keys().all(|tp| !assigned.contains_key(tp)),

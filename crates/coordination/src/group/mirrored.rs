@@ -139,7 +139,7 @@ impl GroupShard {
         let nothing = ReplayedGroup::default();
         let entry = self.groups.get(id).unwrap_or(&nothing);
         let at_source: BTreeSet<TopicPartition> = offsets.iter().map(CopiedOffset::tp).collect();
-        offsets.retain(|copied| target.takes(copied) && !entry.is_pending(&copied.tp()));
+        offsets.retain(|copied| target.takes(copied) && !entry.offsets.is_pending(&copied.tp()));
         offsets.iter().try_for_each(|copied| self.topics.check_partition(copied.tp()))?;
         let has_moved = !moves_in.is_empty();
         let mark = |copied: &CopiedOffset| {
@@ -192,7 +192,7 @@ impl GroupShard {
         let unchanged = entry
             .offsets
             .iter()
-            .filter(|&(tp, stored)| offsets.get(tp) == Some(&stored.offset) && !entry.is_pending(tp));
+            .filter(|&(tp, stored)| offsets.get(tp) == Some(&stored.offset) && !entry.offsets.is_pending(tp));
         unchanged.map(|(tp, _)| record::offset(id, tp, None)).collect()
     }
 

@@ -19,7 +19,8 @@
 //! 3. A has stopped reading 2 and 3, and says so with its next heartbeat. It enters epoch 2.
 //! 4. B sends a heartbeat and gets 2 and 3.
 //!
-//! Steps 2 and 4 need not wait for the next heartbeat: see `hold`.
+//! Steps 2 and 4 need not wait for the next heartbeat: see `hold`. In a large group, several joins share step 1: see
+//! `batching`.
 //!
 //! **Invariants**
 //! - A partition is given to a member only when no other member owns it or has yet to confirm that it gave it up (P5).
@@ -33,6 +34,7 @@
 
 mod added_partitions;
 mod admin;
+mod batching;
 mod classic;
 mod consumer;
 mod empty_starts;
@@ -41,8 +43,10 @@ mod expiry;
 mod history;
 mod hold;
 mod invariants;
+mod members;
 mod migration;
 mod mirrored;
+mod offset_store;
 mod offsets;
 mod progress;
 mod reconcile;

@@ -1,14 +1,11 @@
 //! Committed offsets: who may commit and fetch them.
 
-use std::collections::BTreeSet;
-
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
 use highwater_types::{
     Generation, GroupId, InstanceId, MemberEpoch, MemberId, PartitionId, TimestampMs, TopicId, TopicPartition,
 };
 
-use super::request::Unstable;
 use super::shard::GroupShard;
 use super::state::ReplayedGroup;
 use super::{CommittedOffset, Error, OffsetCommit, OffsetsInTransaction, Request, Response, record};
@@ -126,8 +123,8 @@ impl GroupShard {
         };
         let named = partitions.as_deref().unwrap_or_default();
         let (empty_starts, without_start) = (entry.earlier_starts(named), self.without_start(entry, named));
-        let partitions = partitions.unwrap_or_else(|| entry.partitions());
-        let found = partitions.into_iter().map(|tp| (tp, entry.fetch(&tp, require_stable))).collect();
+        let partitions = partitions.unwrap_or_else(|| entry.offsets.partitions());
+        let found = partitions.into_iter().map(|tp| (tp, entry.offsets.fetch(&tp, require_stable))).collect();
         Ok(Response::Offsets { found, added_later, empty_starts, without_start })
     }
 }
@@ -162,10 +159,7 @@ impl ReplayedGroup {
         }
         let known = self.group.find_member(id, member, instance)?;
         // The member has given the partition up, and another member owns it by now.
-        let is_others = |tp: &TopicPartition| {
-            !known.has(tp)
-                && self.group.members.values().any(|other| !std::sync::Arc::ptr_eq(other, known) && other.has(tp))
-        };
+        let is_others = |tp: &TopicPartition| !known.has(tp) && self.group.members.is_owned_by_other(member, tp);
         if offsets.iter().any(|offset| is_others(&offset.partition)) {
             reach::mark(Mark::CommitForOthersPartition);
             if known.classic.is_some() {
@@ -243,17 +237,6 @@ impl ReplayedGroup {
             return Err(Error::StaleEpoch { group, member, current, found });
         }
         Ok(())
-    }
-
-    /// Returns the committed offset. With `require_stable`, fails if an open transaction may still change it.
-    fn fetch(&self, tp: &TopicPartition, require_stable: bool) -> Result<Option<CommittedOffset>, Unstable> {
-        if require_stable && self.is_pending(tp) { Err(Unstable) } else { Ok(self.offsets.get(tp).cloned()) }
-    }
-
-    /// Returns all partitions that have a committed offset, or will have one if an open transaction commits.
-    fn partitions(&self) -> Vec<TopicPartition> {
-        let pending = self.pending.values().flat_map(|offsets| offsets.keys());
-        self.offsets.keys().chain(pending).copied().collect::<BTreeSet<_>>().into_iter().collect()
     }
 }
 

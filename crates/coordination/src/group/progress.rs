@@ -1,15 +1,17 @@
 //! The progress of groups, as far as the coordinator knows it. The driver adds the ends of the partitions' logs, which
 //! it gets from their leaders.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use highwater_types::{GroupId, MemberId, MemberStatus, Offset, PartitionId, TopicId, TopicPartition};
+use highwater_types::{
+    GroupId, MemberId, MemberStatus, Offset, PUBLISHER_PREFIX, PartitionId, TopicId, TopicPartition,
+};
 
 use super::request::{GroupProgress, PartitionProgress};
 use super::shard::GroupShard;
 use super::state::{Group, Member, ReplayedGroup};
 use super::timers::Timer;
-use super::{CommittedOffset, Error};
+use super::{CommittedOffset, Error, Response};
 use crate::{Now, TopicInfo};
 
 impl GroupShard {
@@ -28,6 +30,37 @@ impl GroupShard {
         Ok(recorded.chain(without_records).map(|id| self.progress_of(now, id)).collect())
     }
 
+    /// See [`Request::SampleProgress`](super::Request::SampleProgress). The groups of publishers have no lag.
+    pub(super) fn sample_progress(&self, now: Now, idle_weight_max: usize) -> Response {
+        let mut groups: Vec<_> = self.classic.keys().map(|id| self.progress_of(now, id)).collect();
+        let mut idle = BinaryHeap::new();
+        for (id, entry) in self.groups.iter() {
+            if entry.group.is_share || self.classic.contains_key(id) || id.as_str().starts_with(PUBLISHER_PREFIX) {
+                continue;
+            }
+            if entry.has_members() {
+                groups.push(self.progress_of(now, id));
+            } else {
+                idle.push((entry.last_use(), id));
+            }
+        }
+        let (mut room, mut left_out) = (idle_weight_max, 0);
+        // One group that is too large does not keep out the smaller ones behind it.
+        while room > 1
+            && let Some((_, id)) = idle.pop()
+        {
+            let fits = |progress: &GroupProgress| progress.weight() <= room;
+            match (self.groups[id].offsets.len() < room).then(|| self.progress_of(now, id)).filter(fits) {
+                Some(progress) => {
+                    room -= progress.weight();
+                    groups.push(progress);
+                }
+                None => left_out += 1,
+            }
+        }
+        Response::Sample(groups, left_out + idle.len())
+    }
+
     /// Returns the progress of a group in each partition that has a committed offset, and in all partitions of the
     /// topics that it reads. A partition counts although nobody owns it: a returning member will read it, or the leader
     /// of a classic group has overlooked it.
@@ -35,8 +68,8 @@ impl GroupShard {
         let mut partitions: BTreeMap<TopicPartition, PartitionProgress> = BTreeMap::new();
         let nothing = ReplayedGroup::default();
         let entry = self.groups.get(id).unwrap_or(&nothing);
-        for (tp, committed) in &entry.offsets {
-            partitions.entry(*tp).or_default().committed = Some(committed.clone()).filter(is_offset);
+        for (tp, committed) in entry.offsets.iter() {
+            partitions.entry(*tp).or_default().committed = Some(CommittedOffset::clone(committed)).filter(is_offset);
         }
         let mut held_by = |member: &MemberId, tp| partitions.entry(tp).or_default().member = Some(member.clone());
         let classic = self.classic.get(id).filter(|classic| classic.has_members());
@@ -45,7 +78,7 @@ impl GroupShard {
                 .assignments(&self.topics)
                 .for_each(|(member, of)| of.into_iter().for_each(|tp| held_by(member, tp)));
         }
-        for (member, known) in &entry.group.members {
+        for (member, known) in entry.group.members.iter() {
             known.assigned.keys().chain(known.revoking.keys()).for_each(|tp| held_by(member, *tp));
         }
         let owned = partitions.iter().filter(|(_, progress)| progress.member.is_some()).map(|(tp, _)| tp);
@@ -81,6 +114,7 @@ impl GroupShard {
             Some(classic) => (classic.state(), classic.member_statuses(now, id, &self.timers)),
             None => (entry.group.state(), self.member_statuses(now, id, &entry.group)),
         };
+        let partitions = partitions.into_iter().collect();
         GroupProgress { group: id.clone(), state, members, partitions, changes: self.history.of(id) }
     }
 
@@ -99,6 +133,13 @@ impl GroupShard {
             }
         };
         group.members.iter().map(|(member, known)| (member.clone(), status(member, known))).collect()
+    }
+}
+
+impl GroupProgress {
+    /// Returns the number of things of which a sample of the group keeps track: itself, and its partitions.
+    pub fn weight(&self) -> usize {
+        1 + self.partitions.len()
     }
 }
 

@@ -32,8 +32,7 @@ impl Group {
             next.epoch = epoch;
         }
         let is_others = |tp: &TopicPartition| {
-            self.members.iter().any(|(other, member)| other != id && member.has(tp))
-                && !mutation::is_on(Mutation::PartitionGivenTwice)
+            self.members.is_owned_by_other(id, tp) && !mutation::is_on(Mutation::PartitionGivenTwice)
         };
         let free = target.into_iter().filter(|tp| !next.assigned.contains_key(tp) && !is_others(tp));
         let free: Vec<_> = free.collect();

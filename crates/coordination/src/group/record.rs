@@ -11,6 +11,7 @@ use highwater_types::{
     GroupId, InstanceId, LeaderEpoch, MemberEpoch, MemberId, Offset, PartitionId, TimestampMs, TopicId, TopicName,
     TopicPartition,
 };
+use itertools::{EitherOrBoth, Itertools as _};
 use prost::Message;
 
 use super::classic;
@@ -380,26 +381,52 @@ pub(super) fn changes(id: &GroupId, old: &Group, new: &Group) -> Vec<Coordinator
     if old.first_partitions != new.first_partitions {
         records.push(first_partitions(id, &new.first_partitions));
     }
-    let same = |a: Option<&Arc<Member>>, b: Option<&Arc<Member>>| match (a, b) {
-        (Some(a), Some(b)) => Arc::ptr_eq(a, b) || a == b,
-        (None, None) => true,
-        _ => false,
-    };
-    let members: BTreeSet<&MemberId> = old.members.keys().chain(new.members.keys()).collect();
-    for member in members {
-        let after = new.members.get(member);
-        if !same(old.members.get(member), after) {
-            records.push(record(&member_key(Kind::Member, id, member), after.map(|it| member_value(it))));
+    if old.members != new.members {
+        for (member, after) in differences(&old.members, &new.members) {
+            records.push(record(&member_key(Kind::Member, id, member), after.map(|after| member_value(after))));
         }
     }
-    let targets: BTreeSet<&MemberId> = old.target.keys().chain(new.target.keys()).collect();
-    for member in targets {
-        let after = new.target.get(member);
-        if old.target.get(member) != after {
-            records.push(record(&member_key(Kind::Target, id, member), after.map(|it| target_value(it))));
+    if old.target != new.target {
+        for (member, after) in differences(&old.target, &new.target) {
+            records.push(record(&member_key(Kind::Target, id, member), after.map(|after| target_value(after))));
         }
     }
     records
+}
+
+/// Returns the records that change the group from `old` to `new`, and one of its members to `next`. If that is the only
+/// member that changes, the others are neither copied nor compared.
+pub(super) fn changes_with_member(
+    id: &GroupId,
+    old: &Group,
+    mut new: Group,
+    member: &MemberId,
+    next: Member,
+) -> Vec<CoordinatorRecord> {
+    let known = new.members.get(member).map(Arc::as_ref);
+    if known == Some(&next) {
+        return changes(id, old, &new);
+    }
+    if old.members != new.members {
+        new.members.insert(member.clone(), Arc::new(next));
+        return changes(id, old, &new);
+    }
+    new.check_member(id, member, &next, known);
+    let mut records = changes(id, old, &new);
+    records.push(record(&member_key(Kind::Member, id, member), Some(member_value(&next))));
+    records
+}
+
+/// Returns the keys whose values differ, in ascending order and with their new values.
+fn differences<'a, V: Eq>(
+    old: &'a BTreeMap<MemberId, V>,
+    new: &'a BTreeMap<MemberId, V>,
+) -> impl Iterator<Item = (&'a MemberId, Option<&'a V>)> {
+    old.iter().merge_join_by(new, |(one, _), (other, _)| one.cmp(other)).filter_map(|pair| match pair {
+        EitherOrBoth::Both((_, before), (member, after)) => (before != after).then_some((member, Some(after))),
+        EitherOrBoth::Left((member, _)) => Some((member, None)),
+        EitherOrBoth::Right((member, after)) => Some((member, Some(after))),
+    })
 }
 
 /// Parses a record. Returns `None` for a kind of record that only newer versions know. `patterns` has the patterns of

@@ -3,16 +3,16 @@
 //! **Invariant**: only the replay of a record or of a marker changes a group. So a new coordinator, which replays the
 //! same log, has the same groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use highwater_types::{GroupId, Offset};
+use highwater_types::{GroupId, Offset, ProducerId};
 
 use super::Error;
 use super::record::Change;
 use super::size::{self, Part};
-use super::state::{Group, PendingOffset, ReplayedGroup};
+use super::state::{Group, ReplayedGroup};
 use crate::share::WindowUsage;
 use crate::{Creators, EndMarker, ProducerIdentity};
 
@@ -21,6 +21,8 @@ pub(super) struct ReplayedGroups {
     by_id: BTreeMap<GroupId, ReplayedGroup>,
     /// The number of records in the stored windows of all share groups.
     share_records: usize,
+    /// The groups in which each producer has committed offsets within its open transaction.
+    in_transactions: BTreeMap<ProducerId, BTreeSet<GroupId>>,
 }
 
 /// The groups that the end of a transaction has changed, and that the shard has to look at again.
@@ -87,15 +89,15 @@ impl ReplayedGroups {
             (Change::MirrorMark(tp, None), _) => _ = entry.mirror_marks.remove(&tp),
             (Change::EmptyStart(tp, Some(start)), _) => _ = entry.empty_starts.insert(tp, start),
             (Change::EmptyStart(tp, None), _) => _ = entry.empty_starts.remove(&tp),
-            (Change::Member(member, Some(value)), _) => _ = entry.group.members.insert(member, Arc::new(*value)),
+            (Change::Member(member, Some(value)), _) => entry.group.members.insert(member, Arc::new(*value)),
             (Change::Member(member, None), _) => _ = entry.group.members.remove(&member),
             (Change::Target(member, Some(value)), _) => _ = entry.group.target.insert(member, Arc::new(value)),
             (Change::Target(member, None), _) => _ = entry.group.target.remove(&member),
             (Change::Offset(tp, Some(committed)), Some(producer)) => {
-                let pending = PendingOffset { committed, position };
-                entry.pending.entry(producer.id).or_default().insert(tp, pending);
+                entry.offsets.set_pending(position, producer.id, tp, committed);
+                self.in_transactions.entry(producer.id).or_default().insert(id.clone());
             }
-            (Change::Offset(tp, value), _) => entry.set_offset(position, tp, value),
+            (Change::Offset(tp, value), _) => entry.offsets.set(position, tp, value),
         }
         creators.resize(id.as_str(), bytes_before, entry.bytes_with(&part));
         if entry.is_blank() {
@@ -105,22 +107,24 @@ impl ReplayedGroups {
 
     /// Lets the pending offsets of the marker's transaction take effect, or drops them.
     pub fn end_transaction(&mut self, marker: EndMarker, creators: &mut Creators) -> EndedTransaction {
-        let mut new_readers = Vec::new();
-        for (id, entry) in &mut self.by_id {
-            let Some(pending) = entry.pending.get(&marker.producer.id) else { continue };
-            let partitions: Vec<_> = pending.keys().copied().collect();
+        let mut ended = EndedTransaction { new_readers: Vec::new(), removed: Vec::new() };
+        for id in self.in_transactions.remove(&marker.producer.id).unwrap_or_default() {
+            let Some(entry) = self.by_id.get_mut(&id) else { continue };
+            let partitions = entry.offsets.pending_partitions(marker.producer.id);
             let bytes = |entry: &ReplayedGroup| {
                 let offsets: usize = partitions.iter().map(|tp| entry.offset_bytes(tp)).sum();
                 if entry.is_blank() { 0 } else { size::GROUP + offsets }
             };
             let before = bytes(entry);
-            entry.end_transaction(marker.producer.id, marker.commit);
+            entry.offsets.end_transaction(marker.producer.id, marker.commit);
             creators.resize(id.as_str(), before, bytes(entry));
-            if marker.commit && entry.group.has_topics_to_note(id, &partitions) {
-                new_readers.push(id.clone());
+            if entry.is_blank() {
+                self.by_id.remove(&id);
+                ended.removed.push(id);
+            } else if marker.commit && entry.group.has_topics_to_note(&id, &partitions) {
+                ended.new_readers.push(id);
             }
         }
-        let removed = self.by_id.extract_if(.., |_, entry| entry.is_blank()).map(|(id, _)| id).collect();
-        EndedTransaction { new_readers, removed }
+        ended
     }
 }

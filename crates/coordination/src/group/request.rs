@@ -28,6 +28,8 @@ pub struct GroupConfig {
     pub heartbeat_hold: Duration,
     /// The most members that one group may have.
     pub members_max: usize,
+    /// The size from which the joins and leaves of a group can share an assignment.
+    pub batched_members_min: usize,
     /// The most groups that requests may create in one shard. A log may have more.
     pub groups_max: usize,
     /// The most memory to which requests may make the groups of one shard grow, in bytes. A log may have more.
@@ -69,6 +71,7 @@ impl Default for GroupConfig {
             heartbeat_interval: Duration::from_secs(1),
             heartbeat_hold: Duration::from_millis(250),
             members_max: 10_000,
+            batched_members_min: 50,
             groups_max: 50_000,
             bytes_max: 256 << 20,
             metadata_bytes_max: 4096,
@@ -203,6 +206,11 @@ pub enum Request {
     },
     /// Asks for the progress of a group, or of all consumer groups if it is `None`.
     DescribeProgress(Option<GroupId>),
+    /// Asks for the progress of all consumer groups with members, and of the most recently used ones without. The
+    /// latter have a total [weight](GroupProgress::weight) of `idle_weight_max` at most.
+    SampleProgress {
+        idle_weight_max: usize,
+    },
     DescribeGroup(GroupId),
     DeleteGroup(GroupId),
     Share(GroupId, ShareRequest),
@@ -240,6 +248,8 @@ pub enum Response {
     Counted(GroupCounts),
     QueueStarts(BTreeMap<TopicPartition, Offset>),
     Progress(Vec<GroupProgress>),
+    /// The sampled groups, and the number of those that were left out.
+    Sample(Vec<GroupProgress>, usize),
     Group(DescribedGroup),
     Share(ShareResponse),
     MirrorTarget(MirrorTarget),
@@ -275,7 +285,7 @@ pub struct GroupProgress {
     pub state: &'static str,
     pub members: BTreeMap<MemberId, MemberStatus>,
     /// One entry for each partition that the group reads.
-    pub partitions: BTreeMap<TopicPartition, PartitionProgress>,
+    pub partitions: Vec<(TopicPartition, PartitionProgress)>,
     /// The newest changes of the members, the oldest first.
     pub changes: Vec<MemberChange>,
 }

@@ -214,6 +214,7 @@ impl GroupShard {
                 Ok((Response::QueueStarts(self.share_partitions().queue_starts(&topics, &mirrored)), None))
             }
             Request::DescribeProgress(group) => Ok((Response::Progress(self.progress(now, group.as_ref())?), None)),
+            Request::SampleProgress { idle_weight_max } => Ok((self.sample_progress(now, idle_weight_max), None)),
             Request::ListGroups => Ok((Response::Groups(self.list()), None)),
             Request::DescribeGroup(group) => Ok((Response::Group(self.describe(&group)?), None)),
             Request::DeleteGroup(group) => {
@@ -282,7 +283,9 @@ impl GroupShard {
         let mut records = Vec::new();
         for (id, entry) in self.groups.iter() {
             let is_outdated = |group: &Group| {
-                group.has_other_partitions(&self.topics) || group.has_better_target(before, &self.topics)
+                group.awaits_assignment()
+                    || group.has_other_partitions(&self.topics)
+                    || group.has_better_target(before, &self.topics)
             };
             let needs_target = !entry.group.members.is_empty() && is_outdated(&entry.group);
             if !entry.group.members.is_empty() || entry.group.is_share {
@@ -348,7 +351,7 @@ impl Shard for GroupShard {
         self.holds = Holds::default();
         self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
         for (id, entry) in self.groups.iter() {
-            for (member, known) in &entry.group.members {
+            for (member, known) in entry.group.members.iter() {
                 // A session begins when the former coordinator has certainly stopped responding. The log tells when
                 // that was only for members whose heartbeats renew its lease. They still need time to find this
                 // coordinator.
@@ -452,7 +455,7 @@ impl Shard for GroupShard {
             all.records.extend(entry.into_iter().flat_map(|entry| self.note_topics_of_offsets(&id, entry)));
         }
         let mut gone: BTreeMap<GroupId, Vec<(MemberId, MemberChangeKind)>> = BTreeMap::new();
-        let mut resized = BTreeSet::new();
+        let (mut resized, mut paused) = (BTreeSet::new(), BTreeSet::new());
         while let Some((group, timer)) = self.timers.pop_due(now.elapsed) {
             resized.insert(group.clone());
             match timer {
@@ -462,6 +465,7 @@ impl Shard for GroupShard {
                 Timer::Rebalance(member) => {
                     gone.entry(group).or_default().push((member, MemberChangeKind::MissedRebalance))
                 }
+                Timer::Assignment => _ = paused.insert(group),
                 // A classic member was promised an id in a KIP-848 group, and has not joined with it. There is nothing
                 // else to remove.
                 Timer::PromisedId(_) if !self.classic.contains_key(&group) => {}
@@ -474,6 +478,10 @@ impl Shard for GroupShard {
                     all.replies.extend(out.replies);
                 }
             }
+        }
+        // The pause of a group in `gone` has ended, so the removal of its members assigns.
+        for id in paused.iter().filter(|id| !gone.contains_key(*id)) {
+            all.records.extend(self.end_assignment_pause(now, id));
         }
         for (id, members) in gone {
             let before = self.groups.copy_of(&id);

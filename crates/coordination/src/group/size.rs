@@ -134,8 +134,8 @@ impl ReplayedGroup {
     }
 
     fn pending_bytes(&self, tp: &TopicPartition, except: Option<ProducerId>) -> usize {
-        let pending = self.pending.iter().filter(|(producer, _)| Some(**producer) != except);
-        pending.filter_map(|(_, offsets)| offsets.get(tp)).map(|offset| of_offset(&offset.committed.metadata)).sum()
+        let pending = self.offsets.pending_in(tp).filter(|(producer, _)| Some(*producer) != except);
+        pending.map(|(_, offset)| of_offset(&offset.metadata)).sum()
     }
 
     fn commit_growth(&self, offsets: &[OffsetCommit], producer: Option<ProducerId>) -> usize {
@@ -207,6 +207,7 @@ impl GroupShard {
             | Request::CountGroups
             | Request::FindQueueStarts { .. }
             | Request::DescribeProgress(_)
+            | Request::SampleProgress { .. }
             | Request::DescribeGroup(_)
             | Request::DeleteGroup(_)
             | Request::DescribeMirrorTarget(_) => return None,

@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_types::mutation::{self, Mutation};
-use highwater_types::reach::{self, Mark};
 use highwater_types::{
-    GroupId, InstanceId, MemberEpoch, MemberId, Offset, ProducerId, TimestampMs, TopicId, TopicName, TopicPartition,
+    CopyOnWrite, GroupId, InstanceId, MemberEpoch, MemberId, TimestampMs, TopicId, TopicName, TopicPartition,
 };
 
 use super::classic;
 use super::empty_starts::EmptyStart;
+use super::members::Members;
+use super::offset_store::OffsetStore;
 use super::share::StoredSharePartition;
 use super::subscription::CompiledSubscription;
-use super::{CommittedOffset, Error, GroupConfig, MirrorMark, Protocol};
-use crate::assignor::{Assignment, Assignor, Racks, assign_shared};
+use super::{Error, GroupConfig, MirrorMark, Protocol};
+use crate::assignor::{Assignment, Assignor, Racks, Subscriptions, assign_shared};
 use crate::{TopicInfo, Topics};
 
 /// A member of a KIP-848 group or of a share group.
@@ -68,6 +68,8 @@ impl Member {
     }
 }
 
+type Targets = BTreeMap<MemberId, Arc<BTreeSet<TopicPartition>>>;
+
 /// The members of a KIP-848 group or of a share group, and their partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Group {
@@ -75,9 +77,9 @@ pub(super) struct Group {
     /// Grows with every change of members, subscriptions or topics. `target` belongs to this epoch. In a classic group
     /// it is the generation.
     pub epoch: i32,
-    pub members: BTreeMap<MemberId, Arc<Member>>,
+    pub members: Members,
     /// The partitions that each member will own when the rebalance is complete.
-    pub target: BTreeMap<MemberId, Arc<BTreeSet<TopicPartition>>>,
+    pub target: CopyOnWrite<Targets>,
     /// The time at which the last member left. `None`: the group has members, or never had any.
     pub empty_since: Option<TimestampMs>,
     /// The number of partitions that each topic had when the group began to read it. Partitions with higher numbers
@@ -96,10 +98,7 @@ pub(super) struct ReplayedGroup {
     pub group: Group,
     /// Only set for a classic group. Its epoch and `empty_since` are in `group`, which has no members then.
     pub classic: Option<classic::StoredClassicGroup>,
-    pub offsets: BTreeMap<TopicPartition, CommittedOffset>,
-    /// The offsets that open transactions have committed, by producer. An offset is removed from here once a later
-    /// record replaces it.
-    pub pending: BTreeMap<ProducerId, BTreeMap<TopicPartition, PendingOffset>>,
+    pub offsets: OffsetStore,
     /// The state of a share group in each partition that it has begun to read.
     pub shares: BTreeMap<TopicPartition, StoredSharePartition>,
     /// The partitions in which a mirror has given the group its offsets.
@@ -108,52 +107,7 @@ pub(super) struct ReplayedGroup {
     pub empty_starts: BTreeMap<TopicPartition, EmptyStart>,
 }
 
-/// An offset that takes effect when its transaction commits.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct PendingOffset {
-    pub committed: CommittedOffset,
-    /// Offset of the record in the coordinator's log.
-    pub position: Offset,
-}
-
 impl ReplayedGroup {
-    /// Applies the committed offset of the record at `position`. `None` removes the partition's offset.
-    ///
-    /// The record that is later in the log wins, whichever transaction ends first, because compaction keeps only that
-    /// record (T39). Example: transaction A commits offset 10 at position 5, and transaction B commits offset 20 at
-    /// position 6. B ends first, then A. The committed offset is 20, because a coordinator that loads the compacted log
-    /// finds nothing at position 5.
-    pub(super) fn set_offset(&mut self, position: Offset, tp: TopicPartition, committed: Option<CommittedOffset>) {
-        self.pending.retain(|_, offsets| {
-            if offsets.get(&tp).is_some_and(|offset| offset.position < position) {
-                reach::mark(Mark::PendingOffsetReplaced);
-                offsets.remove(&tp);
-            }
-            !offsets.is_empty()
-        });
-        match committed {
-            Some(committed) => _ = self.offsets.insert(tp, committed),
-            None => _ = self.offsets.remove(&tp),
-        }
-    }
-
-    /// Applies the offsets of a producer's transaction if it has committed, and drops them otherwise.
-    pub(super) fn end_transaction(&mut self, producer: ProducerId, commit: bool) {
-        let ended = self.pending.remove(&producer).unwrap_or_default();
-        for (tp, pending) in ended.into_iter().filter(|_| commit) {
-            if mutation::is_on(Mutation::LastEndedOffsetWins) {
-                self.offsets.insert(tp, pending.committed);
-            } else {
-                self.set_offset(pending.position, tp, Some(pending.committed));
-            }
-        }
-    }
-
-    /// Returns whether an open transaction may still change the partition's offset.
-    pub(super) fn is_pending(&self, tp: &TopicPartition) -> bool {
-        self.pending.values().any(|offsets| offsets.contains_key(tp))
-    }
-
     /// Returns whether the group has members of either protocol, according to its records.
     pub(super) fn has_members(&self) -> bool {
         !self.group.members.is_empty() || self.classic.as_ref().is_some_and(|classic| !classic.members.is_empty())
@@ -176,7 +130,7 @@ impl Group {
         };
         if self.members.is_empty() {
             "Empty"
-        } else if self.is_share || self.members.iter().all(settled) {
+        } else if self.is_share || (!self.awaits_assignment() && self.members.iter().all(settled)) {
             "Stable"
         } else {
             "Reconciling"
@@ -216,23 +170,23 @@ impl Group {
         most.and_then(|(name, _)| Assignor::from_name(name)).unwrap_or_default()
     }
 
-    /// Returns the partitions that each member is subscribed to.
-    pub(super) fn subscribed_partitions(&self, topics: &Topics) -> Assignment {
-        self.members.iter().map(|(id, member)| (id.clone(), member.subscription.partitions(topics))).collect()
+    pub(super) fn subscriptions(&self, topics: &Topics) -> Subscriptions {
+        let stated = self.members.iter().map(|(id, member)| (id, &member.subscription));
+        Subscriptions::new(stated.collect(), |subscription| subscription.partition_counts(topics))
     }
 
     /// Computes a target assignment for the current members and topics.
-    fn compute_target(&self, topics: &Topics) -> BTreeMap<MemberId, Arc<BTreeSet<TopicPartition>>> {
+    fn compute_target(&self, topics: &Topics) -> CopyOnWrite<Targets> {
         let current: Assignment =
             self.target.iter().map(|(id, target)| (id.clone(), BTreeSet::clone(target))).collect();
-        let subscribed = self.subscribed_partitions(topics);
+        let subscribed = self.subscriptions(topics);
         let target = if self.is_share {
             assign_shared(&subscribed, &current)
         } else {
             let racks = self.members.iter().filter_map(|(id, member)| Some((id.clone(), member.rack.clone()?)));
             self.assignor().assign(&subscribed, &current, &Racks::new(racks, topics))
         };
-        target.into_iter().map(|(id, target)| (id, Arc::new(target))).collect()
+        target.into_iter().map(|(id, target)| (id, Arc::new(target))).collect::<Targets>().into()
     }
 
     /// Begins a new epoch with a new target assignment, after a change of members or subscriptions.
@@ -287,8 +241,7 @@ impl Group {
     /// Returns whether the members are subscribed to other partitions than those in the target: topics have grown,
     /// appeared or been deleted.
     pub(super) fn has_other_partitions(&self, topics: &Topics) -> bool {
-        let wanted: BTreeSet<TopicPartition> = self.subscribed_partitions(topics).into_values().flatten().collect();
-        wanted != self.targeted_partitions()
+        !self.subscriptions(topics).partitions().eq(self.targeted_partitions())
     }
 
     fn targeted_partitions(&self) -> BTreeSet<TopicPartition> {

@@ -1,13 +1,15 @@
 //! The topics that members read. Patterns for topic names are compiled once, when they arrive.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_security::{ClientIdentity, ShareOwner, fits_share};
-use highwater_types::{PartitionId, TopicName, TopicPartition, is_internal_topic};
+use highwater_types::is_internal_topic;
 
+use crate::assignor::PartitionCounts;
 use crate::name_pattern::TopicPattern;
 use crate::{PatternError, Topics};
 
@@ -62,9 +64,25 @@ pub(super) struct CompiledSubscription {
 }
 
 /// The compiled form follows from the stated one.
+impl Ord for CompiledSubscription {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let [own, others] = [self, other].map(|each| {
+            let viewer = each.viewer.as_ref().map(|viewer| (&viewer.principal, viewer.address));
+            (&each.stated.topics, &each.stated.pattern, viewer)
+        });
+        own.cmp(&others)
+    }
+}
+
+impl PartialOrd for CompiledSubscription {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl PartialEq for CompiledSubscription {
     fn eq(&self, other: &Self) -> bool {
-        self.stated == other.stated && self.viewer == other.viewer
+        self.cmp(other).is_eq()
     }
 }
 
@@ -92,19 +110,19 @@ impl CompiledSubscription {
         self.matcher.as_ref().filter(|matcher| !matcher.is_large()).map_or(0, |matcher| matcher.bytes())
     }
 
-    /// Returns all partitions of the topics that the subscription names or matches now.
-    pub fn partitions(&self, topics: &Topics) -> BTreeSet<TopicPartition> {
+    /// Returns the topics that the subscription names or matches now.
+    pub fn partition_counts(&self, topics: &Topics) -> PartitionCounts {
+        let named = self.stated.topics.iter().filter_map(|name| topics.id_of(name));
+        let named = named.filter_map(|id| Some((id, topics.get(id)?)));
         // Patterns do not match internal topics, which have to be named.
-        let by_pattern = |name: &TopicName| {
-            !is_internal_topic(name.as_str())
-                && self.matcher.as_ref().is_some_and(|matcher| matcher.matches(name.as_str()))
-                && topics.may_see(self.viewer.as_ref(), name)
-        };
-        let matches = |name: &TopicName| self.stated.topics.contains(name.as_str()) || by_pattern(name);
-        let of = topics.iter().filter(|(_, topic)| matches(&topic.name));
-        let each = of
-            .flat_map(|(id, topic)| (0..topic.partitions()).map(move |p| TopicPartition::new(id, PartitionId::new(p))));
-        each.collect()
+        let matched = self.matcher.iter().flat_map(|matcher| {
+            topics.iter().filter(|(_, topic)| {
+                !is_internal_topic(topic.name.as_str())
+                    && matcher.matches(topic.name.as_str())
+                    && topics.may_see(self.viewer.as_ref(), &topic.name)
+            })
+        });
+        named.chain(matched).map(|(id, topic)| (id, topic.partitions())).collect()
     }
 }
 

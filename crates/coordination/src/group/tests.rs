@@ -17,6 +17,8 @@ pub(super) struct World {
     pub log: InMemoryLog,
     pub now: Now,
     pub topics: Topics,
+    /// Takes effect with the next load.
+    pub config: GroupConfig,
     requests_sent: u64,
 }
 
@@ -83,8 +85,17 @@ impl World {
             log: InMemoryLog::default(),
             now: Now::new(Duration::ZERO, TimestampMs::new(1_000_000)),
             topics: topics(&[6, 0]),
+            config: GroupConfig::default(),
             requests_sent: 0,
         };
+        world.load();
+        world
+    }
+
+    /// Returns a world in which two members are a large group.
+    pub(super) fn batching() -> Self {
+        let config = GroupConfig { batched_members_min: 2, ..GroupConfig::default() };
+        let mut world = Self { config, topics: topics(&[6, 0]).with_feature_level(FeatureLevel::V0_8), ..Self::new() };
         world.load();
         world
     }
@@ -109,7 +120,8 @@ impl World {
 
     /// Moves the coordinator: a new shard replays the log.
     pub(super) fn load(&mut self) {
-        self.shard = replayed(&self.log);
+        self.shard = GroupShard::new(self.config.clone());
+        self.log.replay(&mut self.shard);
         let effects = self.shard.loaded(self.now, LeaderEpoch::FIRST, &self.topics);
         self.append(effects.write);
     }
@@ -876,6 +888,27 @@ fn progress_covers_committed_and_held_partitions_and_all_that_an_empty_group_has
     assert_eq!(progress(&mut world, None), Ok(left), "the next member will read all partitions of the topic");
 }
 
+#[test]
+fn a_sample_has_all_groups_with_members_and_the_last_used_others_that_fit() {
+    let mut world = World::new();
+    for (name, partitions) in [("oldest", 1), ("old", 1), ("new", 1), ("large", 6), (PUBLISHER_PREFIX, 1)] {
+        world.pass(Duration::from_secs(1));
+        let offsets = (0..partitions).map(|partition| commit_of(tp(1, partition), 1, "")).collect();
+        let group = GroupId::new(name).unwrap();
+        world.ask(Request::CommitOffsets { group, member: None, instance: None, offsets, transaction: None }).unwrap();
+    }
+    Client::join(&mut world, 1);
+    for (idle_weight_max, expected, expected_left_out) in
+        [(0, "g", 4), (5, "g new old", 2), (13, "g large new old oldest", 0)]
+    {
+        let Ok(Response::Sample(groups, left_out)) = world.ask(Request::SampleProgress { idle_weight_max }) else {
+            panic!()
+        };
+        let names: Vec<_> = groups.iter().map(|progress| progress.group.as_str()).collect();
+        assert_eq!((names.join(" ").as_str(), left_out), (expected, expected_left_out));
+    }
+}
+
 #[derive(Debug, Clone)]
 enum Step {
     Join(usize),
@@ -916,8 +949,10 @@ proptest! {
     /// P5 under everything that can happen to members and coordinators. After each append the live state is compared
     /// with the replayed state.
     #[test]
-    fn p5_no_partition_has_two_owners_and_only_owners_commit(steps in proptest::collection::vec(step(), 1..120)) {
-        let mut world = World::new();
+    fn p5_no_partition_has_two_owners_and_only_owners_commit(
+        steps in proptest::collection::vec(step(), 1..120), is_batched: bool,
+    ) {
+        let mut world = if is_batched { World::batching() } else { World::new() };
         let mut clients: BTreeMap<usize, Client> = BTreeMap::new();
         // A client that joins again after it has stopped gets a new member id.
         let mut lives = 0;
@@ -979,7 +1014,7 @@ proptest! {
                 }
                 Step::Grow => {
                     size += 1;
-                    world.topics = topics(&[size, 3]);
+                    world.topics = topics(&[size, 3]).with_feature_level(world.topics.feature_level());
                     let effects = world.shard.on_topics(world.now, &world.topics.clone());
                     world.append(effects.write);
                 }

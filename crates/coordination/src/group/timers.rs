@@ -20,6 +20,8 @@ pub(super) enum Timer {
     Join,
     /// A classic group has waited long enough for its members to fetch their assignments.
     Sync,
+    /// The pause after the last assignment of a large group has ended.
+    Assignment,
 }
 
 /// All timers of a shard, with the times at which they are due (as `Now::elapsed`).

@@ -73,7 +73,7 @@ impl ClusterReport {
     pub fn lacks_groups(&self) -> bool {
         let Some(topic) = self.image.topic_by_name(highwater_types::GROUPS_TOPIC) else { return false };
         let mut coordinators = topic.partitions.iter().map(|state| self.brokers.get(&state.leader()?));
-        coordinators.any(|report| report.is_none_or(|report| report.lacks_groups))
+        coordinators.any(|report| report.is_none_or(|report| report.lacks_groups || report.unwatched_groups > 0))
     }
 
     /// Returns whether other nodes reach the broker and the controller under the same host name.
@@ -174,6 +174,9 @@ pub struct BrokerReport {
     pub clock_offset_ms: i64,
     /// Some or all of this broker's groups were not described in time, or their coordinator is not loaded.
     pub lacks_groups: bool,
+    /// The number of this broker's groups that are not described, because its memory for their lag is full.
+    #[serde(default)]
+    pub unwatched_groups: u64,
     pub tier: TierReport,
 }
 

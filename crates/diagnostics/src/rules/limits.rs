@@ -110,11 +110,24 @@ fn clock(id: BrokerId, broker: &BrokerReport) -> Option<Finding> {
 }
 
 fn unchecked_groups(id: BrokerId, broker: &BrokerReport) -> Option<Finding> {
-    broker.lacks_groups.then(|| Finding {
+    let (what, advice) = if broker.lacks_groups {
+        let what = format!("Broker {id} has not described its consumer groups in time.");
+        (what, "Try again. If it persists, check the load of the broker.")
+    } else if broker.unwatched_groups > 0 {
+        let what = format!(
+            "Broker {id} has no memory to watch {} of its consumer groups. It watches those with members first, and \
+             then the most recently used.",
+            broker.unwatched_groups
+        );
+        (what, "Delete the groups that are not used any more, or give the broker more memory.")
+    } else {
+        return None;
+    };
+    Some(Finding {
         subjects: vec![Subject::Broker(id)],
-        what: format!("Broker {id} has not described its consumer groups in time."),
+        what,
         why: "Problems of these groups are therefore not reported.".to_owned(),
-        advice: "Try again. If it persists, check the load of the broker.".to_owned(),
+        advice: advice.to_owned(),
         commands: vec![commands::TOP.to_owned()],
         ..GROUPS_NOT_CHECKED.finding()
     })

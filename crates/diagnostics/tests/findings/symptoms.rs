@@ -133,6 +133,7 @@ fn limits_that_come_near_wrong_clocks_and_missing_reports_are_findings() {
         .assert_says("Broker 2 has 100 of the 100 producer states that fit into its memory");
     with(&|broker| broker.clock_offset_ms = -600_000).assert_says("The clock of broker 2 is 10 min behind");
     with(&|broker| broker.lacks_groups = true).assert_says("groups_not_checked");
+    with(&|broker| broker.unwatched_groups = 7).assert_says("groups_not_checked");
     let mut fixture = Fixture::with_payments();
     fixture.image().brokers.get_mut(&b(1)).unwrap().partitions_max = Some(13);
     fixture.assert_says("limit_near: Broker 1 has 12 of the 13 replicas");

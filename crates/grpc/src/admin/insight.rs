@@ -174,6 +174,14 @@ fn missing_group(report: &ClusterReport, id: &str) -> RequestError {
                 format!("nothing is known of group {id:?}: its coordinator, broker {broker}, does not respond");
             RequestError::new(ErrorCode::CoordinatorNotAvailable, message)
         }
+        Ok(found) if report.brokers.get(&found.broker).is_some_and(|own| own.unwatched_groups > 0) => {
+            let message = format!(
+                "group {id:?} does not exist, or its coordinator, broker {}, has no memory to watch it; \
+                 `highwater group describe` shows every group",
+                found.broker
+            );
+            RequestError::new(ErrorCode::GroupIdNotFound, message)
+        }
         _ => {
             let known = group_ids(report).map(GroupId::as_str);
             RequestError::new(ErrorCode::GroupIdNotFound, missing("group", id, known))

@@ -215,8 +215,9 @@ impl CoordinatorService {
         let caller = caller_of(&request);
         let request = request.into_inner();
         let group = non_empty(request.group_id).map(|group| names::group_id(&group)).transpose()?;
-        let lags = self.requests.group_lag(&caller, group.as_ref()).await?;
-        Ok(DescribeGroupLagResponse { groups: lags.into_iter().map(wire::group_lag).collect() })
+        Ok(DescribeGroupLagResponse {
+            groups: self.requests.group_lag(&caller, group.as_ref(), wire::group_lag).await?,
+        })
     }
 }
 

@@ -75,7 +75,7 @@ pub(crate) fn committed_offset(tp: TopicPartition, found: Option<group::Committe
 }
 
 pub(crate) fn group_lag(lag: GroupLag) -> v1::GroupLag {
-    let encode = |(tp, it): (TopicPartition, PartitionLag)| v1::PartitionLag {
+    let encode = |(tp, it): (TopicPartition, Box<PartitionLag>)| v1::PartitionLag {
         next_offset: it.next().map_or(-1, Offset::get),
         end_offset: it.log.map_or(-1, |log| log.end.get()),
         lag: it.lag(),

@@ -49,14 +49,19 @@ pub(crate) enum Inspect {
     Overdue,
 }
 
+/// Boxed, because a node of the map has room for eleven values, and many groups have only one.
+type Watches = BTreeMap<TopicPartition, Box<PartitionWatch>>;
+
 /// The unread records of the groups that this broker coordinates.
 #[derive(Debug)]
 pub(super) struct Backlogs {
     /// `broker.progress_time_max_ms`.
     unit: Duration,
-    groups: BTreeMap<GroupId, BTreeMap<TopicPartition, PartitionWatch>>,
+    groups: BTreeMap<GroupId, Watches>,
     /// A shard has not responded at the last look, so its groups were missing.
     pub lacks_groups: bool,
+    /// The number of groups that did not fit into `limits.lag_bytes_max` at the last look.
+    pub unwatched_groups: usize,
 }
 
 /// The way in which one member commits, over all its partitions.
@@ -98,7 +103,7 @@ impl Habits {
 
 impl Backlogs {
     pub fn new(progress_time_max: Duration) -> Self {
-        Self { unit: progress_time_max, groups: BTreeMap::new(), lacks_groups: false }
+        Self { unit: progress_time_max, groups: BTreeMap::new(), lacks_groups: false, unwatched_groups: 0 }
     }
 
     /// Notes how far the groups are.
@@ -108,7 +113,9 @@ impl Backlogs {
             watches.retain(|tp, _| group.partitions.contains_key(tp));
             for (tp, lag) in &group.partitions {
                 let Some(log) = lag.log else { continue };
-                let watch = watches.entry(*tp).or_insert_with(|| PartitionWatch::new(&lag.progress, log, now.elapsed));
+                let watch = watches
+                    .entry(*tp)
+                    .or_insert_with(|| Box::new(PartitionWatch::new(&lag.progress, log, now.elapsed)));
                 watch.observe(&lag.progress, log, self.unit, now);
             }
         }
@@ -170,7 +177,7 @@ impl Backlogs {
         }
     }
 
-    fn describe_group(&self, group: &mut GroupLag, watches: &BTreeMap<TopicPartition, PartitionWatch>, time: Now) {
+    fn describe_group(&self, group: &mut GroupLag, watches: &Watches, time: Now) {
         let (unit, now) = (self.unit, time.elapsed);
         let mut habits: BTreeMap<Option<&MemberId>, Habits> = BTreeMap::new();
         watches.values().for_each(|watch| habits.entry(watch.member.as_ref()).or_default().add(watch, unit));

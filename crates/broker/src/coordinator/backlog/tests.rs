@@ -52,7 +52,7 @@ fn look(backlogs: &mut Backlogs, second: i64, states: &[State]) -> Vec<Partition
     };
     let partitions = (0..)
         .zip(states)
-        .map(|(id, state)| (TopicPartition::new(TopicId::from_u128(1), PartitionId::new(id)), lag(state)));
+        .map(|(id, state)| (TopicPartition::new(TopicId::from_u128(1), PartitionId::new(id)), Box::new(lag(state))));
     let group = GroupId::new("g").unwrap();
     let partitions = partitions.collect();
     let mut groups = [GroupLag { group, state: "Stable", members: BTreeMap::new(), partitions, changes: Vec::new() }];
@@ -69,7 +69,7 @@ fn look(backlogs: &mut Backlogs, second: i64, states: &[State]) -> Vec<Partition
     }
     backlogs.describe(&mut groups, now);
     let [group] = groups;
-    group.partitions.into_values().collect()
+    group.partitions.into_values().map(|lag| *lag).collect()
 }
 
 /// Plays two hours. Returns the first second at which `is_it` holds for a partition.

@@ -161,7 +161,7 @@ impl ClassicOperation<'_> {
             Timer::ClassicSession(member) | Timer::PromisedId(member) => self.remove_expired(member),
             Timer::Join => self.on_join_timeout(),
             Timer::Sync => self.on_sync_timeout(),
-            Timer::Session(_) | Timer::Rebalance(_) => {}
+            Timer::Session(_) | Timer::Rebalance(_) | Timer::Assignment => {}
         }
     }
 }

@@ -58,7 +58,7 @@ impl GroupShard {
         group.target.clear();
         let members = std::mem::take(&mut group.members);
         members.keys().for_each(|member| self.timers.clear_member(id, member));
-        let members = members.into_iter().filter_map(|(member, known)| {
+        let members = members.iter().filter_map(|(member, known)| {
             let settings = known.classic.as_ref()?;
             let classic = classic::ClassicMember {
                 instance: known.instance.clone(),
@@ -70,7 +70,7 @@ impl GroupShard {
                 // The leader of the next generation will assign.
                 assignment: Bytes::new(),
             };
-            Some((member, Arc::new(classic)))
+            Some((member.clone(), Arc::new(classic)))
         });
         let mut stored = StoredClassicGroup {
             protocol_type: CONSUMER.to_owned(),

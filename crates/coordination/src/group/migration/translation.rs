@@ -362,9 +362,8 @@ impl Group {
 
     /// Returns the partitions of the member's target that neither it nor any other member owns.
     fn unowned_targets(&self, id: &MemberId, member: &Member) -> BTreeSet<TopicPartition> {
-        let is_others = |tp: &TopicPartition| self.members.iter().any(|(other, member)| other != id && member.has(tp));
         let missing = self.target_of(id).into_iter().filter(|tp| !member.assigned.contains_key(tp));
-        missing.filter(|tp| !is_others(tp)).collect()
+        missing.filter(|tp| !self.members.is_owned_by_other(id, tp)).collect()
     }
 
     fn classic_member(

@@ -40,10 +40,12 @@ impl GroupShard {
             return Err(Error::RebalanceInProgress(id.clone()));
         }
         reach::mark(Mark::GroupUpgraded);
-        let owners = self.partition_owners(&members);
+        let mut by_owner: BTreeMap<MemberId, BTreeSet<TopicPartition>> = BTreeMap::new();
+        for (tp, owner) in self.partition_owners(&members) {
+            by_owner.entry(owner).or_default().insert(tp);
+        }
         for (id, (member, subscription)) in members {
-            let owned: BTreeSet<TopicPartition> =
-                owners.iter().filter(|(_, of)| **of == id).map(|(tp, _)| *tp).collect();
+            let owned = by_owner.remove(&id).unwrap_or_default();
             let member = upgraded_member(&member, subscription, MemberEpoch::new(group.epoch), &owned);
             group.members.insert(id.clone(), Arc::new(member));
             group.target.insert(id, Arc::new(owned));

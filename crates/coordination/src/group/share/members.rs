@@ -51,7 +51,7 @@ impl GroupShard {
             self.check_record_size(&next.subscription, request)?;
             after.members.insert(member.clone(), Arc::new(next.clone()));
             after.empty_since = None;
-            after.assign_after_member_change(&self.topics);
+            self.assign_after_heartbeat(now, id, &mut after, member);
             if config.start == Some(ShareStart::Earliest) {
                 // All partitions of a new topic count as added, so their records wait before any worker has fetched.
                 let new = after.first_partitions.iter_mut().filter(|(id, _)| !before.first_partitions.contains_key(id));
@@ -70,8 +70,7 @@ impl GroupShard {
         let has_news = request.epoch != epoch || request.subscription.topics.is_some();
         let response = reply(epoch, has_news.then(|| next.assignment()));
         self.timers.set(id, Timer::Session(member.clone()), Some(now.elapsed + session_timeout));
-        after.members.insert(member.clone(), Arc::new(next));
-        Ok((response, record::changes(id, &before, &after)))
+        Ok((response, record::changes_with_member(id, &before, after, member, next)))
     }
 
     /// Returns the member with the subscription that its heartbeat states, or a new member.

@@ -137,6 +137,7 @@ impl GroupShard {
             | Request::CountGroups
             | Request::FindQueueStarts { .. }
             | Request::DescribeProgress(_)
+            | Request::SampleProgress { .. }
             | Request::DescribeGroup(_)
             | Request::DescribeMirrorTarget(_)
             | Request::DeleteGroup(_) => return Ok(()),

@@ -433,6 +433,6 @@ fn the_progress_has_a_partition_that_the_leader_has_assigned_to_nobody() {
     let Ok(Response::Progress(groups)) = world.ask(Request::DescribeProgress(Some(group()))) else {
         panic!("the group exists");
     };
-    let owner = |partition| groups[0].partitions[&tp(partition)].member.clone();
+    let owner = |partition| groups[0].partitions.iter().find(|(of, _)| *of == tp(partition)).unwrap().1.member.clone();
     assert_eq!((owner(0), owner(1)), (Some(member("a")), None));
 }
