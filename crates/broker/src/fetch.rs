@@ -8,27 +8,21 @@
 
 mod fetch_set;
 mod long_poll;
+mod respond;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use highwater_replica::FetchTrace;
-use highwater_replica::partition::{
-    CaughtUp, FetchFrom, MISSING_FILE_PAUSE, NearbyBrokers, PartitionError, PartitionRead, ReadBounds,
-};
+use highwater_replica::partition::{CaughtUp, FetchFrom, NearbyBrokers, PartitionError, PartitionRead, ReadBounds};
 use highwater_security::Operation;
-use highwater_storage::{AbortedTransaction, ReadError, ReadPlan};
-use highwater_transport::{ConnectionMemory, ResponseShare, SMALL_RESPONSE_BYTES};
+use highwater_storage::{AbortedTransaction, ReadPlan};
+use highwater_transport::{ConnectionMemory, ResponseShare};
 use highwater_types::{BrokerId, IsolationLevel, LeaderEpoch, Offset, TopicPartition};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::Caller;
 use crate::records::RecordRequests;
 pub use fetch_set::FetchSet;
-
-/// The least that is reserved for a response from files, because its first batch may be larger than the request allows.
-const FILE_RESPONSE_BYTES_MIN: usize = 1 << 20;
 
 /// A fetch request, without its partitions.
 #[derive(Debug, Clone)]
@@ -83,20 +77,6 @@ pub struct FetchReply {
     pub partitions: Vec<FetchedPartition>,
     /// The memory of the records. The protocol keeps this, or a share of its own, until they are sent.
     pub share: ResponseShare,
-}
-
-/// The outcome of reading the records of an attempt.
-struct ReadOutcome {
-    reply: FetchReply,
-    /// The partitions of the attempt, if one of them lacks its records because their file is gone.
-    outdated: Option<Vec<FetchFrom>>,
-}
-
-/// The permission to read the records of an attempt from files.
-#[derive(Default)]
-struct ReadPermit {
-    _permit: Option<OwnedSemaphorePermit>,
-    trace: Option<FetchTrace>,
 }
 
 /// The response for one partition.
@@ -190,124 +170,6 @@ impl RecordRequests {
         let brokers = image.brokers.values().filter(|broker| broker.rack.as_deref() == Some(&*reader.rack));
         Some(NearbyBrokers { brokers: brokers.map(|broker| broker.id).collect(), spread: reader.spread })
     }
-
-    /// Returns the response of an attempt at `request`. Reads the records that are in files, once the read budget has
-    /// room for the old ones. If `memory` has no room for the response, makes a new attempt at the same partitions for
-    /// a small one.
-    ///
-    /// Compaction or retention may have removed a file since the attempt. One more attempt then finds the new file, or
-    /// the new log start. So the consumer gets no response without records while there are some.
-    ///
-    /// The future holds a share of the read budget at times, so the caller must not stop polling it.
-    pub async fn respond(
-        &self,
-        request: &FetchRequest,
-        attempt: Attempt,
-        memory: &Arc<ConnectionMemory>,
-    ) -> FetchReply {
-        let ReadOutcome { reply, outdated } = self.read_within_budgets(request, attempt, memory).await;
-        let Some(partitions) = outdated else { return reply };
-        drop(reply);
-        tokio::time::sleep(MISSING_FILE_PAUSE).await;
-        self.read_within_budgets(request, self.fetch(request, &partitions), memory).await.reply
-    }
-
-    async fn read_within_budgets(
-        &self,
-        request: &FetchRequest,
-        mut attempt: Attempt,
-        memory: &Arc<ConnectionMemory>,
-    ) -> ReadOutcome {
-        loop {
-            // The read budget comes first, so that attempts that wait for it hold no share of the budget for responses.
-            let turn = self.acquire_read_permit(&attempt).await;
-            if let Some(share) = memory.try_reserve(attempt.response_bytes_max()) {
-                return self.read(attempt, turn, share).await;
-            }
-            let partitions = attempt.partitions();
-            drop((attempt, turn));
-            if let Some(share) = memory.wait_for_small_response().await {
-                let max_bytes = request.max_bytes.min(SMALL_RESPONSE_BYTES);
-                let attempt = self.fetch(&FetchRequest { max_bytes, ..request.clone() }, &partitions);
-                let turn = self.acquire_read_permit(&attempt).await;
-                return self.read(attempt, turn, share).await;
-            }
-            attempt = self.fetch(request, &partitions);
-        }
-    }
-
-    /// Waits until the read budget has room for the old records of `attempt`.
-    async fn acquire_read_permit(&self, attempt: &Attempt) -> ReadPermit {
-        if !attempt.needs_read {
-            return ReadPermit::default();
-        }
-        let mut trace = self.tracer.as_ref().map(FetchTrace::begin);
-        let permit = match attempt.replayed_bytes_max {
-            Some(bytes) => self.read_budget.acquire(bytes).await,
-            None => None,
-        };
-        if let Some(trace) = &mut trace {
-            trace.leave_queue();
-        }
-        ReadPermit { _permit: permit, trace }
-    }
-
-    /// Returns the response of an attempt, after reading the records that are in files.
-    async fn read(&self, attempt: Attempt, turn: ReadPermit, share: ResponseShare) -> ReadOutcome {
-        if !attempt.needs_read {
-            return ReadOutcome { reply: attempt.into_response(share), outdated: None };
-        }
-        let partitions = attempt.partitions();
-        let ReadPermit { _permit, mut trace } = turn;
-        let mut response = Vec::with_capacity(attempt.found.len());
-        let mut is_file_missing = false;
-        for (from, read) in attempt.found {
-            let is_in_file = read.as_ref().is_ok_and(|read| read.records.needs_io());
-            let result = match read {
-                Ok(read) => self.read_partition(&from, read, &mut is_file_missing).await,
-                Err(error) => Err(error),
-            };
-            response.push(FetchedPartition { partition: from.partition, offset: from.offset, result });
-            if let (Some(trace), true) = (&mut trace, is_in_file) {
-                trace.end_read(from.partition);
-            }
-        }
-        if let Some(trace) = trace {
-            trace.finish();
-        }
-        ReadOutcome { reply: FetchReply::new(response, share), outdated: is_file_missing.then_some(partitions) }
-    }
-
-    /// Reads the records of one partition from its file, if that is where they are. Sets `is_file_missing` if the file
-    /// is gone.
-    async fn read_partition(
-        &self,
-        from: &FetchFrom,
-        read: PartitionRead,
-        is_file_missing: &mut bool,
-    ) -> Result<Fetched, PartitionError> {
-        let PartitionRead { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred, .. } =
-            read;
-        let fetched =
-            |records| Fetched { high_watermark, last_stable, aborted, log_start, leader_epoch, records, preferred };
-        match records.read_for_consumer().await {
-            Ok(pieces) => Ok(fetched(pieces)),
-            Err(ReadError::Gone) => {
-                *is_file_missing = true;
-                if let Ok(partition) = self.partitions.find(from.partition) {
-                    partition.note_missing_file();
-                }
-                Ok(fetched(Vec::new()))
-            }
-            Err(ReadError::Corrupt(range)) => {
-                if let Ok(partition) = self.partitions.find(from.partition) {
-                    partition.note_corruption(range);
-                }
-                Err(PartitionError::Corrupt(range))
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
 }
 
 /// Returns the bytes that a read counts toward [`FetchRequest::min_bytes`].
@@ -357,11 +219,6 @@ impl Attempt {
 
     fn partitions(&self) -> Vec<FetchFrom> {
         self.found.iter().map(|(from, _)| *from).collect()
-    }
-
-    /// Returns the bytes to reserve for the response.
-    fn response_bytes_max(&self) -> usize {
-        self.cached_bytes + if self.needs_read { self.file_bytes_max.max(FILE_RESPONSE_BYTES_MIN) } else { 0 }
     }
 
     /// Returns the response of an attempt that found no records in files ([`needs_read`](Self::needs_read) is false).

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use highwater_limits::FairLimiter;
+use highwater_limits::{FairBytes, FairLimiter};
 use highwater_replica::partition::{Partition, PartitionError};
 use highwater_replica::{Partitions, Tracer};
 use highwater_security::{Operation, ShareOwner};
@@ -29,6 +29,8 @@ pub struct RecordRequests {
     pub(crate) tracer: Option<Arc<Tracer>>,
     /// Limits the bytes of old records that are being read from files.
     pub(crate) read_budget: Budget,
+    /// `limits.large_batch_bytes_max`.
+    pub(crate) large_batch_memory: FairBytes<ShareOwner>,
     pub(crate) decompressed_bytes_max: usize,
     /// Gives out the turn to check a batch that decompresses to a large size. Only one is checked at a time, whatever
     /// clients send (T47). Each user has at most one batch in the queue.
@@ -53,6 +55,7 @@ impl RecordRequests {
             access,
             tracer,
             read_budget,
+            large_batch_memory: FairBytes::new(limits.large_batch_bytes_max),
             decompressed_bytes_max: limits.decompressed_bytes_max,
             large_batches: FairLimiter::new(1, 1),
             kept_partitions: Arc::new(Semaphore::new(KEPT_PARTITIONS_MAX)),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -90,6 +91,24 @@ impl<K: Ord + Clone> ByteShare<K> {
             *held.by_client.entry(self.client.clone()).or_default() += bytes;
         }
         Charge { share: self.clone(), bytes }
+    }
+}
+
+impl<K: Ord + Send + Sync + 'static> Charge<K> {
+    /// Returns `bytes`, which keep this charge until they and all their slices are dropped.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(ChargedBytes { bytes, _charge: self })
+    }
+}
+
+struct ChargedBytes<K: Ord> {
+    bytes: Bytes,
+    _charge: Charge<K>,
+}
+
+impl<K: Ord> AsRef<[u8]> for ChargedBytes<K> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 

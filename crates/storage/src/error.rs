@@ -102,6 +102,9 @@ pub enum ReadError {
     /// Retention, compaction or a truncation removed the file after the read was planned. Plan the read again.
     #[error("the records were moved or deleted while they were read; read again")]
     Gone,
+    /// Only for a read with [a limit on its first batch](crate::ReadPlan::limit_first_batch).
+    #[error("the next batch has {0} bytes, for which the read has no memory")]
+    LargeBatch(usize),
     #[error("reading {path} failed: {source}", path = path.display())]
     Io { path: PathBuf, source: io::Error },
 }
@@ -111,7 +114,7 @@ impl ReadError {
         match self {
             Self::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
             Self::Corrupt(_) => ErrorCode::CorruptData,
-            Self::Gone => ErrorCode::OffsetNotAvailable,
+            Self::Gone | Self::LargeBatch(_) => ErrorCode::OffsetNotAvailable,
             Self::Io { .. } => ErrorCode::StorageOffline,
         }
     }

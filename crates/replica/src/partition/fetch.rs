@@ -250,7 +250,11 @@ impl LockedState {
         if asked >= readable || preferred.is_some() || is_from_tier {
             return Ok(nothing);
         }
-        let plan = match log.read(asked, readable.min(end), bounds.max_bytes, bounds.at_least_one) {
+        let below = match from.isolation {
+            IsolationLevel::ReadCommitted => readable.min(log.bound_by_aborts(asked, bounds.max_bytes)),
+            IsolationLevel::ReadUncommitted => readable,
+        };
+        let plan = match log.read(asked, below.min(end), bounds.max_bytes, bounds.at_least_one) {
             Ok(plan) => plan,
             Err(ReadError::Corrupt(range)) if bounds.to_log_end => {
                 return Err(PartitionError::CorruptForRepair { range, log_end: end });

@@ -109,6 +109,36 @@ async fn where_a_login_is_needed_only_connections_with_one_stay_open() {
 }
 
 #[tokio::test]
+async fn large_batches_are_read_only_as_far_as_their_budget_goes() {
+    let mut test = TestBroker::start_with(SimDisk::new(1), |config| {
+        (config.limits.unsent_bytes_max, config.limits.large_batch_bytes_max) = (MIB, 2 * MIB);
+        config.limits.keepalive_ms = 3_600_000;
+    })
+    .await;
+    let tp = partition_of(test.create_topic(1, &[ME], &[("max.message.bytes", "8000000")]).await, 0);
+    let records = batch(&[&"x".repeat(3 * MIB)]);
+    test.produce_to(tp, Acks::All, records.clone()).await;
+    (0..2).for_each(|_| test.partition(tp).checkpoint());
+    let budgets = &test.parts.connections.budgets;
+    let request = fetch_request(1, Duration::ZERO, &[(tp, 0)]);
+    let request = FetchRequest { max_bytes: MIB as u32, ..request };
+    let mut slow = RawClient::connect(&test).await;
+    slow.begin_call(1, "Fetch", request.encoded_len()).await;
+    slow.send(DATA, 1, &request.encode_to_vec()).await;
+    eventually(|| budgets.unsent_bytes() >= records.len()).await;
+
+    let mut consumer = test.consumer().await;
+    let mut read = async || {
+        consumer.send(request.clone()).await;
+        consumer.next_response().await.partitions.iter().map(|result| result.records.len()).sum::<usize>()
+    };
+    assert_eq!(read().await, 0, "the other connection of this address holds the whole budget");
+    drop(slow);
+    eventually(|| budgets.unsent_bytes() == 0).await;
+    assert_eq!(read().await, records.len());
+}
+
+#[tokio::test]
 async fn readers_that_do_not_read_hold_bounded_memory_delay_nobody_and_are_closed() {
     let mut test = TestBroker::start_with(SimDisk::new(1), |config| {
         config.limits.unsent_bytes_max = 3 * MIB;

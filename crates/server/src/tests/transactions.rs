@@ -80,8 +80,17 @@ pub(super) async fn end_transaction(node: &Node, id: &str, of: Producer, commit:
 
 /// Fetches with `read_committed`. `None`: there is nothing to read.
 async fn fetch_committed(node: &Node, tp: TopicPartition, from: i64) -> Option<v1::FetchPartitionResult> {
+    fetch_committed_within(node, tp, from, 0).await
+}
+
+async fn fetch_committed_within(
+    node: &Node,
+    tp: TopicPartition,
+    from: i64,
+    max_bytes: u32,
+) -> Option<v1::FetchPartitionResult> {
     let (requests, outbound) = tokio::sync::mpsc::channel(1);
-    let mut request = fetch_request(1, Duration::ZERO, &[(tp, from)]);
+    let mut request = v1::FetchRequest { max_bytes, ..fetch_request(1, Duration::ZERO, &[(tp, from)]) };
     request.isolation_level = v1::IsolationLevel::ReadCommitted.into();
     requests.send(request).await.unwrap();
     let mut client = DataClient::new(node.channel());
@@ -188,6 +197,22 @@ async fn transactional_records_and_all_records_behind_them_are_visible_only_afte
     assert_eq!(committed_values(&after), ["a", "plain", "b"]);
     assert_eq!((after.high_watermark, after.aborted.len()), (5, 0));
     assert_eq!(latest_stable(&node, tp).await, 5);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_fetch_from_a_file_lists_only_the_aborted_transactions_among_its_records() {
+    let (fake, node, tp, [mut producer]) = start_with_producers(["t"]).await;
+    for _ in 0..20 {
+        assert_eq!(produce_in_transaction(&node, tp, "t", producer, 0, &"x".repeat(1000)).await.error, None);
+        producer = end_transaction(&node, "t", producer, false).await.unwrap();
+    }
+    eventually(|| log_end(&node, tp) == 40).await;
+    let node = restart(&fake, node).await;
+    eventually(|| node.leads(tp)).await;
+    read_until(&node, tp, 40).await;
+    let read = fetch_committed_within(&node, tp, 0, 2500).await.unwrap();
+    assert_eq!(Vec::from_iter(read.aborted.iter().map(|aborted| aborted.first_offset)), [0, 2]);
     node.stop().await;
 }
 

@@ -111,6 +111,12 @@ impl Log {
         self.producers.states.aborted_in(from, to)
     }
 
+    /// Returns an offset that a read of `max_bytes` from `from` can't reach, because the abort markers before it are
+    /// larger. A read that ends there does not list all aborted transactions of its segment.
+    pub fn bound_by_aborts(&self, from: Offset, max_bytes: usize) -> Offset {
+        self.producers.states.end_of_aborts(from, max_bytes / highwater_record::HEADER_LEN).unwrap_or(Offset::MAX)
+    }
+
     /// Returns the aborted transactions that have records among those that `plan` reads. The read begins at `from` and
     /// ends at or before `below`. A few other transactions may be returned too.
     pub fn aborted_among(&self, plan: &ReadPlan, from: Offset, below: Offset) -> Vec<AbortedTransaction> {

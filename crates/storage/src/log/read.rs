@@ -57,6 +57,14 @@ impl ReadPlan {
         }
     }
 
+    /// Makes a read from a file fail with [`ReadError::LargeBatch`] if its first batch exceeds both its own limit and
+    /// `bytes_max`. So the caller can reserve the memory before the batch is read.
+    pub fn limit_first_batch(&mut self, bytes_max: usize) {
+        if let Self::File(read) = self {
+            read.first_batch_bytes_max = bytes_max;
+        }
+    }
+
     /// Returns whether the records are in a file, and too old to be in the page cache for sure.
     pub fn is_replay(&self) -> bool {
         matches!(self, Self::File(read) if read.is_old)
@@ -106,6 +114,7 @@ pub struct FileRead {
     below: Offset,
     max_bytes: usize,
     at_least_one: bool,
+    first_batch_bytes_max: usize,
     epochs: Arc<EpochHistory>,
 }
 
@@ -132,18 +141,22 @@ impl FileRead {
         if let Some(position) = self.segment.remembered_position(self.from).filter(|position| *position < self.len)
             && let Some(bytes) = self.read_from(&*file, (self.from, position)).map_err(io)?
         {
-            return Ok(bytes);
+            return bytes;
         }
         let place = self.find_start(&*file).map_err(io)??;
         match self.read_from(&*file, place).map_err(io)? {
-            Some(bytes) => Ok(bytes),
+            Some(bytes) => bytes,
             None => Err(self.corruption_from(&*file, place.0, place.1).map_err(io)?),
         }
     }
 
     /// Reads good batches from `offset` on, which should be at `position`. Returns `None` if the batch there has
     /// another offset or is corrupt.
-    fn read_from(&self, file: &dyn DiskFile, (offset, position): BatchPosition) -> io::Result<Option<Bytes>> {
+    fn read_from(
+        &self,
+        file: &dyn DiskFile,
+        (offset, position): BatchPosition,
+    ) -> io::Result<Option<Result<Bytes, ReadError>>> {
         let left = self.len - position;
         let wanted = left.min(self.max_bytes.max(HEADER_LEN) as u64);
         self.prefetch(file, position, wanted);
@@ -152,6 +165,9 @@ impl FileRead {
             && bytes.len() < header.total_len()
             && header.total_len() as u64 <= left
         {
+            if header.total_len() > self.first_batch_bytes_max {
+                return Ok(Some(Err(ReadError::LargeBatch(header.total_len()))));
+            }
             bytes = file.read_prefetched(position, header.total_len())?;
         }
         let mut expected = offset;
@@ -181,7 +197,7 @@ impl FileRead {
         if taken > 0 && position + (taken as u64) < self.len {
             self.segment.remember_position(expected, position + taken as u64);
         }
-        Ok(Some(bytes.slice(..taken)))
+        Ok(Some(Ok(bytes.slice(..taken))))
     }
 
     /// Asks the disk to read ahead. The kernel does so by itself only while a file stays open, and segment files are
@@ -452,6 +468,7 @@ impl Log {
             below,
             max_bytes,
             at_least_one,
+            first_batch_bytes_max: usize::MAX,
             epochs: self.epochs.clone(),
         })
     }

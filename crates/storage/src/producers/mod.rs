@@ -431,6 +431,11 @@ impl ProducerStates {
         found
     }
 
+    /// Returns the offset behind the abort marker that follows `count` others from `from` on, if there are so many.
+    pub(crate) fn end_of_aborts(&self, from: Offset, count: usize) -> Option<Offset> {
+        self.aborted[self.ended_before(from)..].get(count).map(|one| one.transaction.last_offset.next())
+    }
+
     pub(crate) fn has_aborted_after(&self, offset: Offset) -> bool {
         self.aborted.last().is_some_and(|last| last.transaction.last_offset >= offset)
     }

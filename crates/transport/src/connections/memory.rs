@@ -3,7 +3,7 @@
 //!
 //! **Invariants**
 //! - The unsent responses to all clients fit into `limits.unsent_bytes_max`. Beyond that, each connection can have one
-//!   small response. So a consumer never waits for another connection to read.
+//!   small response. So a consumer of small batches never waits for another connection to read.
 //! - Connections of other nodes do not count against these budgets, so clients can't hold up followers (T57).
 //!
 //! Example: the budget is 256 MiB, and a client asks for 56 MiB on each of ten connections, and reads nothing.
@@ -25,7 +25,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::unread::UnreadData;
 use crate::budget::Budget;
 
-/// The most bytes of records in a response for which the budget has no room. The first batch may be larger.
+/// The most bytes of records in a response for which the budget has no room. A larger batch waits for a budget
+/// of its own.
 pub const SMALL_RESPONSE_BYTES: usize = 256 << 10;
 /// The longest wait for the connection's previous small response to be sent, before the budget is tried again.
 const SMALL_RESPONSE_WAIT: Duration = Duration::from_secs(1);
@@ -144,10 +145,15 @@ impl ConnectionMemory {
         let budgets = &self.budgets;
         let add = |used: usize| used.checked_add(bytes).filter(|sum| used == 0 || *sum <= budgets.unsent_bytes_max);
         if bytes > 0 && budgets.unsent_bytes.try_update(Relaxed, Relaxed, add).is_err() {
-            budgets.response_shortages.fetch_add(1, Relaxed);
+            self.note_shortage();
             return None;
         }
         Some(ResponseShare { memory: Arc::clone(self), reserved_bytes: bytes, made_bytes: 0, _small_response: None })
+    }
+
+    /// Notes that a response waits for memory, so that the connections that do not read theirs are closed.
+    pub fn note_shortage(&self) {
+        self.budgets.response_shortages.fetch_add(1, Relaxed);
     }
 
     /// Waits until the connection may have a response of [`SMALL_RESPONSE_BYTES`] beyond the budget. Returns `None` if
