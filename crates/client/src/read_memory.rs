@@ -5,7 +5,7 @@
 //!
 //! A reader checks for room, and is then charged without yielding. So a share is exceeded by at most one response or
 //! one batch for each thread. Without room, a reader still gets [`SMALL_BYTES`] at a time, so that large reads of a
-//! user do not stop its small ones. Only a worker keeps each response, so its fetches in flight can exceed the share.
+//! user do not stop its small ones. A larger fetch reserves its memory first: see [`FetchSizer`].
 
 use bytes::Bytes;
 use highwater_limits::{ByteShare, Charge};
@@ -28,14 +28,36 @@ struct Shares {
     decoded: ByteShare<ShareOwner>,
 }
 
-struct ChargedBytes {
-    bytes: Bytes,
-    _charge: Charge<ShareOwner>,
+/// Chooses the sizes of the fetches on one stream, and reserves their memory before they are sent. Without that, all
+/// readers that begin together would find room, and then get their responses together.
+///
+/// A fetch at the end of a log may wait for long, so it is small and reserves nothing.
+#[derive(Default)]
+pub(crate) struct FetchSizer {
+    /// The last response was large, so the next one is likely to come at once.
+    is_behind: bool,
 }
 
-impl AsRef<[u8]> for ChargedBytes {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
+/// The memory for the response to one fetch.
+#[derive(Default)]
+pub(crate) struct Reservation(Option<Charge<ShareOwner>>);
+
+impl FetchSizer {
+    /// Returns the bytes for which the next fetch may ask, of the `wanted` ones.
+    pub fn reserve(&self, memory: &ReadMemory, wanted: usize) -> (usize, Reservation) {
+        match &memory.0 {
+            None => (wanted, Reservation(None)),
+            Some(shares) if self.is_behind && shares.fetched.has_room(wanted) => {
+                (wanted, Reservation(Some(shares.fetched.charge(wanted))))
+            }
+            Some(_) => (wanted.min(SMALL_BYTES), Reservation(None)),
+        }
+    }
+
+    /// Notes the bytes of the batches in a response. One that the limit has cut has at least half of them, or the next
+    /// one has.
+    pub fn note_response(&mut self, bytes: usize) {
+        self.is_behind = bytes >= SMALL_BYTES / 2;
     }
 }
 
@@ -71,16 +93,15 @@ impl ReadMemory {
     }
 
     /// Returns whether a response with so many bytes of batches can be kept.
-    pub fn admits_fetched(&self, bytes: usize) -> bool {
-        bytes <= SMALL_BYTES || self.can_fetch()
+    pub fn admits_fetched(&self, bytes: usize, reserved: Reservation) -> bool {
+        bytes <= SMALL_BYTES || reserved.0.is_some() || self.can_fetch()
     }
 
     /// Charges the batches of a response until they are dropped.
     pub fn charge_fetched<'a>(&self, batches: impl Iterator<Item = &'a mut Bytes>) {
         let Some(shares) = &self.0 else { return };
         for bytes in batches.filter(|bytes| !bytes.is_empty()) {
-            let charge = shares.fetched.charge(bytes.len());
-            *bytes = Bytes::from_owner(ChargedBytes { bytes: std::mem::take(bytes), _charge: charge });
+            *bytes = shares.fetched.charge(bytes.len()).attach(std::mem::take(bytes));
         }
     }
 
@@ -100,5 +121,27 @@ impl ReadMemory {
             }
             _ => Ok(records),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_limits::FairBytes;
+
+    use super::*;
+
+    #[test]
+    fn only_readers_that_are_behind_get_large_fetches_and_only_as_many_as_fit() {
+        let [fetched, decoded] = [4 << 20; 2].map(|bytes| FairBytes::new(bytes).share(ShareOwner::Address(None)));
+        let (memory, mut sizer) = (ReadMemory::new(fetched, decoded), FetchSizer::default());
+        assert_eq!(sizer.reserve(&memory, 1 << 20).0, SMALL_BYTES);
+        assert_eq!(sizer.reserve(&ReadMemory::default(), 1 << 20).0, 1 << 20);
+        sizer.note_response(SMALL_BYTES);
+        let fetches: Vec<_> = (0..4).map(|_| sizer.reserve(&memory, 1 << 20)).collect();
+        assert_eq!(Vec::from_iter(fetches.iter().map(|(bytes, _)| *bytes)), [1 << 20, 1 << 20, 1 << 20, SMALL_BYTES]);
+        drop(fetches);
+        assert_eq!(sizer.reserve(&memory, 1 << 20).0, 1 << 20);
+        sizer.note_response(100);
+        assert_eq!(sizer.reserve(&memory, 1 << 20).0, SMALL_BYTES);
     }
 }

@@ -62,6 +62,8 @@ const MESSAGES_BYTES_MAX: usize = 1 << 20;
 
 /// The most that a producer's buffer counts for a record, beyond its key, value and headers.
 const RECORD_OVERHEAD_BYTES: usize = 36;
+/// The memory for the outcome of one record: while it is awaited, and in the response.
+pub(crate) const RESULT_BYTES: usize = size_of::<Result<Delivery, v1::Error>>() + size_of::<v1::PublishResult>();
 
 /// Fails if the request has no records, or if the client may not write to its topic.
 pub(crate) fn check(caller: &Caller, request: &v1::PublishRequest) -> Result<(), v1::Error> {
@@ -92,7 +94,7 @@ pub(crate) async fn accept(
     let client = state.node_client().await?;
     let topic = TopicRef::from(request.topic.clone());
     let share = buffer.share(caller.share_owner());
-    let bytes = request.encoded_len() + request.records.len() * RECORD_OVERHEAD_BYTES;
+    let bytes = request.encoded_len() + request.records.len() * (RECORD_OVERHEAD_BYTES + RESULT_BYTES);
     share.wait_for_room(bytes).await;
     let mut sent =
         SentRecords { deliveries: Vec::with_capacity(request.records.len()), charge: Some(share.charge(bytes)) };

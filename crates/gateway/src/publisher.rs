@@ -272,7 +272,7 @@ impl PublisherSession {
         topic_id: TopicId,
     ) -> Result<Self, v1::Error> {
         let client = caller.cluster_client(state.node_client().await?, Relay::Publisher);
-        let buffer_bytes = state.limits.publish_bytes_max;
+        let buffer_bytes = state.producer_buffer_bytes();
         let config = TransactionalConfig::new(transactional_id(publisher, topic))
             .timeout(TRANSACTION_TIMEOUT)
             .producer(ProducerConfig::default().buffer_bytes(buffer_bytes).delivery_timeout(DELIVERY_TIMEOUT));

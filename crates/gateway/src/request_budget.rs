@@ -1,24 +1,24 @@
-//! The budget for decoded publish requests. Each stream holds one while it waits for its quota or for the producer, and
-//! 15 KB on the wire can be 16 MiB after decompression.
+//! The budget for decoded publish requests. Each call holds one while it waits for its quota or for the producer. 15 KB
+//! on the wire can be 16 MiB after decompression, and a record of two bytes takes hundreds in memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use highwater_limits::{FairSlots, Slot};
+use highwater_limits::{Charge, FairBytes};
 use highwater_proto::v1;
 use highwater_security::ShareOwner;
 use highwater_types::ErrorCode;
+use prost::Message as _;
 use tonic::Extensions;
 
 use crate::GatewayLimits;
 use crate::caller::Caller;
+use crate::publish::RESULT_BYTES;
 
-/// The bytes for which a request takes one slot. A smaller request takes none.
-const SLOT_BYTES: usize = 64 << 10;
-/// The budget holds this many requests of the largest size.
-const LARGEST_REQUESTS: usize = 32;
+/// A request that takes at most this much memory is not charged.
+const FREE_BYTES: usize = 64 << 10;
 
-pub(crate) struct RequestBudget(FairSlots<ShareOwner>);
+pub(crate) struct RequestBudget(FairBytes<ShareOwner>);
 
 /// The size of the largest request of a call, with the fields that the decoder has skipped. The decoder
 /// writes it, and the call finds it among its extensions.
@@ -34,29 +34,50 @@ impl LargestRequest {
 /// The share of one call. A stream keeps the share of its largest request, because its decoder keeps that buffer.
 pub(crate) struct RequestShare {
     largest: LargestRequest,
-    slots: Vec<Slot<ShareOwner>>,
+    user: ShareOwner,
+    charge: Option<Charge<ShareOwner>>,
+}
+
+/// Returns the memory of a request and of its results, without the decoder's buffer.
+fn decoded_bytes(request: &v1::PublishRequest) -> usize {
+    let headers: usize = request.records.iter().map(|record| record.headers.capacity()).sum();
+    request.records.capacity() * size_of::<v1::PublishRecord>()
+        + headers * size_of::<v1::RecordHeader>()
+        + request.records.len() * RESULT_BYTES
+        + request.encoded_len()
 }
 
 impl RequestBudget {
     pub fn new(limits: &GatewayLimits) -> Self {
-        Self(FairSlots::new(LARGEST_REQUESTS * limits.message_bytes_max.div_ceil(SLOT_BYTES)))
+        Self(FairBytes::new(limits.request_bytes_max))
     }
 
-    /// Lets `share` grow until it covers the last request. Fails if the client has its share of the budget.
-    pub fn cover(&self, share: &mut RequestShare, client: &Caller) -> Result<(), v1::Error> {
-        let needed = share.largest.0.load(Relaxed) / SLOT_BYTES;
-        let message = "this client has reached its share of the memory for publish requests; try again later, \
-                       or close idle streams, which keep the memory of their largest request";
-        while share.slots.len() < needed {
-            let slot = self.0.try_acquire(client.share_owner());
-            share.slots.push(slot.ok_or_else(|| v1::Error::new(ErrorCode::Throttled, message))?);
+    /// Lets `share` cover `request`, and no earlier one. Fails if the client has its share of the budget.
+    pub fn cover(&self, share: &mut RequestShare, request: &v1::PublishRequest) -> Result<(), v1::Error> {
+        share.charge = None;
+        let bytes = share.largest.0.load(Relaxed) + decoded_bytes(request);
+        if bytes > FREE_BYTES {
+            let budget = self.0.share(share.user.clone());
+            if !budget.has_room(bytes) {
+                let message = "this client has reached its share of the memory for publish requests, which follows \
+                               node.memory_bytes; try again later, or close idle streams, which keep the memory of \
+                               their largest request";
+                return Err(v1::Error::new(ErrorCode::Throttled, message));
+            }
+            share.charge = Some(budget.charge(bytes));
         }
         Ok(())
+    }
+
+    /// Lets the share of a stream that has passed on its request cover only the decoder's buffer.
+    pub fn release_request(&self, share: &mut RequestShare) {
+        let bytes = share.largest.0.load(Relaxed);
+        share.charge = (bytes > FREE_BYTES).then(|| self.0.share(share.user.clone()).charge(bytes));
     }
 }
 
 impl RequestShare {
-    pub fn of(call: &Extensions) -> Self {
-        Self { largest: call.get().cloned().unwrap_or_default(), slots: Vec::new() }
+    pub fn new(call: &Extensions, client: &Caller) -> Self {
+        Self { largest: call.get().cloned().unwrap_or_default(), user: client.share_owner(), charge: None }
     }
 }

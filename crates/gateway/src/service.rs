@@ -53,8 +53,8 @@ impl Records for Service {
         let (metadata, extensions, mut request) = request.into_parts();
         publish::check(&caller, &request).map_err(status)?;
         let _slot = self.state.admit_call(&caller).map_err(status)?;
-        let mut share = RequestShare::of(&extensions);
-        self.state.requests.cover(&mut share, &caller).map_err(status)?;
+        let mut share = RequestShare::new(&extensions, &caller);
+        self.state.requests.cover(&mut share, &request).map_err(status)?;
         caller.charge_call(QuotaKey::ProducerByteRate, &request).await.map_err(status)?;
         if self.joins_traces {
             trace_context::pass_on(&metadata, &mut request);
@@ -181,7 +181,7 @@ async fn accept_requests(
     let timeout = Duration::from_millis(state.limits.unauthorized_stream_timeout_ms);
     let deadline = Instant::now() + timeout;
     let mut failed = FailedRequests::default();
-    let mut share = RequestShare::of(call.extensions());
+    let mut share = RequestShare::new(call.extensions(), &caller);
     let mut requests = call.into_inner();
     loop {
         let request = tokio::select! {
@@ -247,9 +247,10 @@ async fn next_request(
     share: &mut RequestShare,
     requests: &mut Streaming<v1::PublishRequest>,
 ) -> Result<Option<v1::PublishRequest>, Status> {
+    state.requests.release_request(share);
     let request = requests.message().await?;
     if let Some(request) = &request {
-        state.requests.cover(share, caller).map_err(status)?;
+        state.requests.cover(share, request).map_err(status)?;
         caller.wait_and_charge(QuotaKey::ProducerByteRate, request).await;
     }
     Ok(request)

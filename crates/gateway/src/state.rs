@@ -144,13 +144,18 @@ impl GatewayState {
             Acks::All => &self.by_all,
         };
         let make = || async {
-            let buffer_bytes = self.limits.publish_bytes_max;
+            let buffer_bytes = self.producer_buffer_bytes();
             let config =
                 ProducerConfig::default().acks(acks).buffer_bytes(buffer_bytes).delivery_timeout(DELIVERY_TIMEOUT);
             let producer = self.node_client().await?.producer(config).map_err(|error| error.into_error())?;
-            Ok(SharedProducer { producer, buffer: FairBytes::new(buffer_bytes) })
+            Ok(SharedProducer { producer, buffer: FairBytes::new(self.limits.publish_bytes_max) })
         };
         cell.get_or_try_init(make).await
+    }
+
+    /// Returns the size of a producer's buffer, which has room for the largest record however little memory there is.
+    pub fn producer_buffer_bytes(&self) -> usize {
+        self.limits.publish_bytes_max.max(self.limits.message_bytes_max.saturating_mul(2).min(1 << 30))
     }
 
     /// Admits a unary call, which counts until the result is dropped. Fails if there are too many, in all or of this

@@ -16,7 +16,7 @@ use tonic::Status;
 use crate::channels::StreamChannel;
 use crate::queue::partition::Ack;
 use crate::queue::turns::Turn;
-use crate::read_memory::ReadMemory;
+use crate::read_memory::{FetchSizer, ReadMemory, Reservation};
 
 /// The session ends if its stream is silent for so much longer than a request may wait for records. A leader itself
 /// waits for the coordinator for up to 5 s.
@@ -28,6 +28,7 @@ pub(super) struct Session {
     pub fetch: Option<SentFetch>,
     /// The acknowledgements in flight, by the id of their request.
     pub acks: BTreeMap<u64, SentAcks>,
+    pub sizer: FetchSizer,
     /// Goes out with the first request.
     open: Option<v1::OpenShareSession>,
     // Unbounded, but the stream ends after `RESPONSE_GRACE` if the broker takes no requests.
@@ -41,6 +42,7 @@ pub(super) struct SentFetch {
     pub sent_at: Instant,
     pub turn: Turn,
     pub partitions: Vec<TopicPartition>,
+    pub _reserved: Reservation,
 }
 
 pub(super) struct SentAcks {
@@ -64,7 +66,8 @@ impl Session {
         let responses = responses.and_then(move |response| admit(response, memory.clone())).boxed();
         let number = open.number;
         let open = Some(open);
-        Self { number, fetch: None, acks: BTreeMap::new(), open, requests, responses, connection: channel }
+        let sizer = FetchSizer::default();
+        Self { number, fetch: None, acks: BTreeMap::new(), sizer, open, requests, responses, connection: channel }
     }
 
     pub fn send(&mut self, request: v1::ShareRequest) {
@@ -75,7 +78,13 @@ impl Session {
     /// Returns the next response, or the reason why the stream has ended.
     pub fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<v1::ShareResponse, v1::Error>> {
         self.responses.poll_next_unpin(cx).map(|next| match next {
-            Some(response) => response.map_err(|status| error_from_status(&status)),
+            Some(Ok(response)) => {
+                if let Some(v1::share_response::Result::Fetched(fetched)) = &response.result {
+                    self.sizer.note_response(fetched.partitions.iter().map(|partition| partition.records.len()).sum());
+                }
+                Ok(response)
+            }
+            Some(Err(status)) => Err(error_from_status(&status)),
             None => Err(v1::Error::new(ErrorCode::Unavailable, "the broker ended the stream")),
         })
     }

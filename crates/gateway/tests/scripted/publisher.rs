@@ -149,7 +149,7 @@ async fn a_request_waits_only_once_for_missing_partitions() {
 #[tokio::test]
 async fn a_client_gets_only_its_share_of_the_memory_for_requests_with_or_without_compression() {
     for is_compressed in [true, false] {
-        let limits = GatewayLimits { message_bytes_max: 256 << 10, ..GatewayLimits::default() };
+        let limits = GatewayLimits { request_bytes_max: 8 << 20, ..GatewayLimits::default() };
         let test = TestGateway::with_limits(1, limits).await;
         test.fake.change_leader("t", 0, None);
         let record = v1::PublishRecord { value: Some(vec![0; 200_000].into()), ..Default::default() };

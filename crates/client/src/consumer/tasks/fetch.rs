@@ -24,7 +24,7 @@ use crate::consumer::shared::ConsumerShared;
 use crate::deadline::deadline_after;
 use crate::error::is_access_denial;
 use crate::offsets;
-use crate::read_memory::SMALL_BYTES;
+use crate::read_memory::{FetchSizer, Reservation};
 
 /// A broker may wait for records for `fetch_wait_max`. After that, its stream may be silent for this long.
 const RESPONSE_GRACE: Duration = Duration::from_secs(10);
@@ -48,6 +48,7 @@ pub(crate) struct Fetcher {
     reconnect_at: Option<Instant>,
     /// True once a response was discarded, until there is memory for it.
     needs_memory: bool,
+    sizer: FetchSizer,
 }
 
 /// A Fetch stream to the broker.
@@ -71,6 +72,7 @@ struct InFlightRequest {
     /// When the broker responds at the latest.
     due_at: Instant,
     asked: Vec<RequestedPartition>,
+    reserved: Reservation,
 }
 
 impl Fetcher {
@@ -86,6 +88,7 @@ impl Fetcher {
             backoff: Backoff::new(Duration::from_millis(20), Duration::from_secs(1)),
             reconnect_at: None,
             needs_memory: false,
+            sizer: FetchSizer::default(),
         }
     }
 
@@ -145,18 +148,20 @@ impl Fetcher {
             max_bytes: config.partition_bytes_max,
             no_redirect: asked.no_redirect,
         };
+        let (max_bytes, reserved) =
+            self.sizer.reserve(&self.shared.client.read_memory, config.fetch_bytes_max as usize);
         let request = v1::FetchRequest {
             isolation_level: offsets::isolation_to_wire(config.isolation),
             request_id: self.next_request,
             max_wait_ms: u32::try_from(config.fetch_wait_max.as_millis()).unwrap_or(u32::MAX),
             min_bytes: config.fetch_bytes_min,
-            max_bytes: if has_room { config.fetch_bytes_max } else { SMALL_BYTES as u32 },
+            max_bytes: max_bytes as u32,
             partitions: asked.iter().map(partition).collect(),
             rack: config.rack.clone().unwrap_or_default(),
             to_log_end: false,
         };
         let due_at = deadline_after(now, config.fetch_wait_max);
-        self.in_flight.insert(self.next_request, InFlightRequest { sent_at: now, due_at, asked });
+        self.in_flight.insert(self.next_request, InFlightRequest { sent_at: now, due_at, asked, reserved });
         self.next_request += 1;
         if self.stream.is_none() {
             self.stream = self.open_stream();
@@ -201,7 +206,9 @@ impl Fetcher {
             return;
         }
         let memory = &self.shared.client.read_memory;
-        if !memory.admits_fetched(response.partitions.iter().map(|result| result.records.len()).sum()) {
+        let bytes = response.partitions.iter().map(|result| result.records.len()).sum();
+        self.sizer.note_response(bytes);
+        if !memory.admits_fetched(bytes, request.reserved) {
             self.needs_memory = true;
             let first = response.partitions.iter().find(|result| !result.records.is_empty());
             let mut assignment = self.shared.lock();

@@ -304,13 +304,15 @@ impl Driver {
             // A random partition comes first, so that a small fetch does not always get its records from the same one.
             let first = self.client.env.entropy.below(to_fetch.len().max(1) as u64);
             to_fetch.rotate_left(first as usize);
+            let wanted = self.config.prefetch_bytes.min(FETCH_BYTES_MAX);
+            let (max_bytes, _reserved) = session.sizer.reserve(&self.client.read_memory, wanted);
             request.fetch = Some(v1::AcquireRecords {
                 partitions: to_fetch,
                 max_records: turn.records as u32,
-                max_bytes: self.config.prefetch_bytes.min(FETCH_BYTES_MAX) as u32,
+                max_bytes: max_bytes as u32,
                 max_wait_ms: turn.wait.as_millis() as u32,
             });
-            session.fetch = Some(SentFetch { id, sent_at: now, turn, partitions: fetched });
+            session.fetch = Some(SentFetch { id, sent_at: now, turn, partitions: fetched, _reserved });
             leader.last_fetch = id;
         } else if entries.is_empty() {
             return;
