@@ -11,6 +11,8 @@ use crate::command::CredentialChange;
 
 /// The most ACLs of a cluster. Each broker has all of them in memory, and each change is sent to all brokers.
 pub const ACLS_MAX: usize = 100_000;
+/// The most users with passwords, for the same reasons.
+pub(crate) const USERS_MAX: usize = 100_000;
 
 /// The users and ACLs of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

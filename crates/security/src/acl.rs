@@ -329,6 +329,23 @@ impl AclFilter {
         }
     }
 
+    /// Returns the only ACL that this filter can find, if it states all fields.
+    pub fn only_match(&self) -> Option<Acl> {
+        Some(Acl {
+            resource_type: self.resource_type?,
+            name: self.name.clone()?,
+            pattern_type: match self.pattern_type {
+                PatternFilter::Literal => PatternType::Literal,
+                PatternFilter::Prefixed => PatternType::Prefixed,
+                PatternFilter::Any | PatternFilter::Match => return None,
+            },
+            principal: self.principal.clone()?,
+            host: self.host.clone()?,
+            operation: self.operation?,
+            permission: self.permission?,
+        })
+    }
+
     pub fn matches(&self, acl: &Acl) -> bool {
         fn fits<T: PartialEq>(asked: Option<&T>, found: &T) -> bool {
             asked.is_none_or(|asked| asked == found)

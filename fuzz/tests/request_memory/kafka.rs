@@ -44,6 +44,8 @@ struct Encoder<'a> {
     /// The index of the element of the inflated list that is being encoded.
     index: usize,
     is_empty: bool,
+    /// The path of a list that is null, which asks for everything.
+    null_list: Option<&'a str>,
 }
 
 impl Encoder<'_> {
@@ -85,6 +87,8 @@ impl Encoder<'_> {
             self.length(length, 4, out);
             let encode = |index, out: &mut _| Self { index, is_empty, ..self }.value(element, path, out);
             self.inflation.append_elements(length, out, encode);
+        } else if self.null_list == Some(path) {
+            out.extend(if self.is_flexible { &[0][..] } else { &[0xff; 4] });
         } else if self.is_empty {
             self.length(0, 4, out);
         } else {
@@ -103,21 +107,28 @@ impl Encoder<'_> {
     }
 }
 
-/// Returns whether the request gets a response, and the memory that it takes.
-fn send(node: &TestNode, key: i16, version: i16, inflation: Inflation) -> (bool, usize) {
+/// Returns the size of the response if there is one, and the memory that the request takes.
+fn send(node: &TestNode, key: i16, version: i16, inflation: Inflation) -> (Option<i32>, usize) {
+    send_with_null(node, (key, version), inflation, None)
+}
+
+fn send_with_null(
+    node: &TestNode,
+    (key, version): (i16, i16),
+    inflation: Inflation,
+    null_list: Option<&str>,
+) -> (Option<i32>, usize) {
     let layout = request_layout(key).unwrap();
     let is_flexible = layout.is_flexible(version);
     let mut body = Vec::from_iter(is_flexible.then_some(0));
-    Encoder { inflation, node, version, is_flexible, index: 0, is_empty: false }.structure(
-        layout.fields,
-        "",
-        &mut body,
-    );
+    let encoder = Encoder { inflation, node, version, is_flexible, index: 0, is_empty: false, null_list };
+    encoder.structure(layout.fields, "", &mut body);
     let frame = with_lengths(&[request(key, version, &body)]);
     let port = node.port;
     node.serve(async move {
         let mut connection = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        connection.write_all(&frame).await.is_ok() && connection.read_i32().await.is_ok()
+        connection.write_all(&frame).await.ok()?;
+        connection.read_i32().await.ok()
     })
 }
 
@@ -148,6 +159,35 @@ fn inflated_requests_without_permission_stay_within_the_budget() {
     check_all_apis(Permissions::None);
 }
 
+/// A repeated item may get an error message of its own, but no second copy of what the cluster stores about it.
+#[test]
+fn a_repeated_item_does_not_repeat_its_state_in_the_response() {
+    const REPEATS: usize = 100;
+    const BYTES_PER_REPEAT_MAX: i32 = 500;
+    let node = TestNode::start(Permissions::All);
+    node.add_producers(20);
+    let mut excesses = Vec::new();
+    for api in SUPPORTED.iter().filter(|api| !CHANGING_APIS.contains(&api.key)) {
+        for version in std::collections::BTreeSet::from([api.first, api.last]) {
+            let fields = fields_of(request_layout(api.key).unwrap().fields, version, "");
+            let lists = || fields.iter().filter(|field| field.is_list()).map(|field| field.path.as_str());
+            for list in lists() {
+                let inner = lists().filter(|inner| inner.starts_with(list) && *inner != list);
+                for null_list in inner.map(Some).chain([None]) {
+                    let [once, repeated] = [1, 1 + REPEATS].map(|length| {
+                        let inflation = Inflation { list: Some((list, length)), ..Inflation::default() };
+                        send_with_null(&node, (api.key, version), inflation, null_list).0.unwrap_or_default()
+                    });
+                    if repeated - once > REPEATS as i32 * BYTES_PER_REPEAT_MAX {
+                        excesses.push(format!("API {} version {version}, {list}: {once} to {repeated} bytes", api.key));
+                    }
+                }
+            }
+        }
+    }
+    assert!(excesses.is_empty(), "{excesses:#?}");
+}
+
 /// Kafka's protocol has no response for a request that is not decoded. The broker's log names the limit.
 #[test]
 fn only_a_list_beyond_the_limit_closes_the_connection() {
@@ -158,7 +198,7 @@ fn only_a_list_beyond_the_limit_closes_the_connection() {
             let is_served = |length| {
                 let inflation =
                     Inflation { list: Some((&field.path, length)), elements: Elements::Empty, string: None };
-                send(&node, api.key, api.last, inflation).0
+                send(&node, api.key, api.last, inflation).0.is_some()
             };
             assert_eq!([2, ELEMENTS_MAX + 1].map(is_served), [true, false], "API {}, field {}", api.key, field.path);
         }

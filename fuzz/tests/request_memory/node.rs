@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use highwater_broker::BrokerConfig;
 use highwater_client::{
-    Client, ErrorCode, LeaderEpoch, NewTopic, Offset, OffsetToCommit, PartitionId, Position, TopicId,
+    Client, ErrorCode, LeaderEpoch, NewTopic, Offset, OffsetToCommit, PartitionId, Position, ProducerConfig,
+    ProducerRecord, TopicId,
 };
 use highwater_controller::{ControllerConfig, MemStore};
 use highwater_env::Env;
@@ -73,6 +74,17 @@ impl TestNode {
             topic_id
         };
         self.topic_id = self.serve(create).0;
+    }
+
+    /// Lets so many idempotent producers write to the first partition of [`NAME`].
+    pub fn add_producers(&self, count: usize) {
+        let client = self.connect();
+        self.serve(async move {
+            for _ in 0..count {
+                let producer = client.producer(ProducerConfig::default()).unwrap();
+                producer.send(ProducerRecord::new(NAME).partition(0).value("v")).await.unwrap().await.unwrap();
+            }
+        });
     }
 
     pub fn connect(&self) -> Client {

@@ -49,8 +49,9 @@ impl AdminRequests {
         self.execute(caller, AdminCommand::CreateAcls { acls }).await.map(drop)
     }
 
-    /// Deletes the ACLs that match any of the filters. Returns which ones each filter matched, once no unfenced broker
-    /// uses them any more. Fails if that would turn this broker's access control off, unless the caller is a node.
+    /// Deletes the ACLs that match any of the filters. Returns each with the first filter that matches it, once no
+    /// unfenced broker uses them any more.
+    /// Fails if that would turn this broker's access control off, unless the caller is a node.
     pub async fn delete_acls(&self, caller: &Caller, filters: Vec<AclFilter>) -> Result<Vec<Vec<Acl>>, RequestError> {
         self.check_is_enabled()?;
         self.access.check_cluster(caller, Operation::Alter)?;

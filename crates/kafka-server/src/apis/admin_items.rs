@@ -1,7 +1,7 @@
 //! Helpers for administrative requests with many items, such as topics. Each item has a result of its own, with an
 //! error message.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
@@ -123,6 +123,22 @@ pub(super) fn distinct<T, K: Ord>(mut items: Vec<T>, key: impl Fn(&T) -> K) -> V
     let mut seen = BTreeSet::new();
     items.retain(|item| seen.insert(key(item)));
     items
+}
+
+/// Returns each topic once, with each of its partitions once, in the order in which they are first named.
+pub(super) fn distinct_partitions<N: Ord + Clone>(
+    topics: impl IntoIterator<Item = (N, Vec<i32>)>,
+) -> Vec<(N, Vec<i32>)> {
+    let mut merged: Vec<(N, Vec<i32>)> = Vec::new();
+    let mut positions = BTreeMap::new();
+    for (name, indexes) in topics {
+        let position = *positions.entry(name).or_insert_with_key(|name: &N| {
+            merged.push((name.clone(), Vec::new()));
+            merged.len() - 1
+        });
+        merged[position].1.extend(indexes);
+    }
+    merged.into_iter().map(|(name, indexes)| (name, distinct(indexes, |index| *index))).collect()
 }
 
 /// Returns the items that occur more than once.

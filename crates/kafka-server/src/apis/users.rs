@@ -56,10 +56,11 @@ fn describe(user: &DescribedUser) -> DescribeUserScramCredentialsResult {
         .with_credential_infos(user.credentials.iter().map(info).collect())
 }
 
+/// `users` are in the order of their names.
 fn describe_named(users: &[DescribedUser], name: StrBytes) -> DescribeUserScramCredentialsResult {
-    match users.iter().find(|user| user.name == *name) {
-        Some(user) => describe(user),
-        None => DescribeUserScramCredentialsResult::default()
+    match users.binary_search_by_key(&name.as_str(), |user| &user.name) {
+        Ok(index) => describe(&users[index]),
+        Err(_) => DescribeUserScramCredentialsResult::default()
             .with_error_code(ResponseError::ResourceNotFound.code())
             .with_error_message(Some(StrBytes::from_string(format!("unknown user {name:?}"))))
             .with_user(name),

@@ -3,14 +3,20 @@
 use std::collections::BTreeSet;
 
 use highwater_security::{Acl, AclFilter, Principal, ScramMechanism};
+use highwater_types::TEXT_ID_BYTES_MAX;
 
 use super::Decision;
-use crate::access::ACLS_MAX;
+use crate::access::{ACLS_MAX, USERS_MAX};
 use crate::command::{CommandResponse, CredentialChange};
 use crate::error::CommandError;
 use crate::image::ClusterImage;
 use crate::placement::mix;
 use crate::record::Record;
+
+/// The most comparisons of a filter with an ACL in one deletion, during which no other change is decided.
+const ACL_COMPARISONS_MAX: usize = 20_000_000;
+/// The longest salt of a credential. Clients make salts of up to 64 bytes.
+const SALT_BYTES_MAX: usize = 1024;
 
 /// Adds ACLs. Those that exist already stay as they are.
 pub(super) fn create_acls(image: &ClusterImage, acls: &[Acl]) -> Result<Decision, CommandError> {
@@ -30,15 +36,30 @@ pub(super) fn create_acls(image: &ClusterImage, acls: &[Acl]) -> Result<Decision
     Ok(Decision::new(records, CommandResponse::Done))
 }
 
-/// Deletes the ACLs that match any of the filters. Returns which ones each filter matched.
+/// Deletes the ACLs that match any of the filters. Returns each of them once, with the first filter that matches it.
 pub(super) fn delete_acls(
     image: &ClusterImage,
     filters: &[AclFilter],
     must_leave_one: bool,
 ) -> Result<Decision, CommandError> {
-    let matches = |filter: &AclFilter| image.access.acls.iter().filter(|acl| filter.matches(acl)).cloned().collect();
-    let deleted: Vec<Vec<Acl>> = filters.iter().map(matches).collect();
-    let all: BTreeSet<&Acl> = deleted.iter().flatten().collect();
+    let searches = filters.iter().filter(|filter| filter.only_match().is_none()).count();
+    if searches * image.access.acls.len() > ACL_COMPARISONS_MAX {
+        let message = format!(
+            "{searches} filters that do not state all fields are too many for {} ACLs; send at most {} at a time",
+            image.access.acls.len(),
+            ACL_COMPARISONS_MAX / image.access.acls.len()
+        );
+        return Err(CommandError::InvalidRequest { message });
+    }
+    let mut all: BTreeSet<&Acl> = BTreeSet::new();
+    let mut deleted = Vec::with_capacity(filters.len());
+    for filter in filters {
+        let candidates = match filter.only_match() {
+            Some(acl) => image.access.acls.range::<Acl, _>(&acl..=&acl),
+            None => image.access.acls.range::<Acl, _>(..),
+        };
+        deleted.push(candidates.filter(|acl| filter.matches(acl) && all.insert(acl)).cloned().collect());
+    }
     if must_leave_one && !all.is_empty() && all.len() == image.access.acls.len() {
         let message = "no ACL would be left, and security.super_users is empty on the broker that was asked, so every \
                        client would have full access; set security.super_users on all brokers first";
@@ -72,6 +93,10 @@ pub(super) fn alter_credentials(
             let message = format!("the user name {:?} stands for {meaning}; choose another one", change.user);
             return Err(CommandError::InvalidRequest { message });
         }
+        if let Some(credential) = &change.credential {
+            check_length("user name", change.user.len(), TEXT_ID_BYTES_MAX)?;
+            check_length("salt", credential.salt.len(), SALT_BYTES_MAX)?;
+        }
         if !seen.insert((&change.user, change.mechanism)) {
             let message = format!("user {:?} has two changes for {}", change.user, change.mechanism);
             return Err(CommandError::InvalidRequest { message });
@@ -79,6 +104,12 @@ pub(super) fn alter_credentials(
         if change.credential.is_none() && image.access.credential(&change.user, change.mechanism).is_none() {
             return Err(CommandError::UnknownUser { user: change.user.clone() });
         }
+    }
+    let set = changes.iter().filter(|change| change.credential.is_some()).map(|change| &change.user);
+    let new: BTreeSet<_> = set.filter(|user| !image.access.credentials.contains_key(*user)).collect();
+    if !new.is_empty() && image.access.credentials.len() + new.len() > USERS_MAX {
+        let message = format!("a cluster can have {USERS_MAX} users with passwords; tokens and certificates need none");
+        return Err(CommandError::InvalidRequest { message });
     }
     let chosen = image.access.login_secret.is_none().then(|| Record::LoginSecretChosen { secret: mix(seed) });
     let mut outdated = Vec::new();
@@ -91,4 +122,12 @@ pub(super) fn alter_credentials(
     }
     let changes = changes.iter().cloned().chain(outdated).map(Record::CredentialChanged);
     Ok(Decision::new(chosen.into_iter().chain(changes).collect(), CommandResponse::Done))
+}
+
+/// Rejects a name or a value that each node would have to keep in memory.
+pub(super) fn check_length(what: &str, length: usize, max: usize) -> Result<(), CommandError> {
+    if length <= max {
+        return Ok(());
+    }
+    Err(CommandError::InvalidRequest { message: format!("the {what} has {length} bytes; at most {max} are allowed") })
 }

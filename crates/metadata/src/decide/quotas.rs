@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use highwater_types::TEXT_ID_BYTES_MAX;
+
 use super::Decision;
+use super::access::check_length;
 use crate::command::{CommandResponse, QuotaChange};
 use crate::error::CommandError;
 use crate::image::ClusterImage;
@@ -18,6 +21,9 @@ pub(super) fn alter_quotas(image: &ClusterImage, changes: &[QuotaChange]) -> Res
             && let Err(why) = entity.check(*key, *value)
         {
             return reject(why.to_string());
+        }
+        for (kind, name) in entity.parts().into_iter().filter(|_| value.is_some()) {
+            check_length(kind, name.map_or(0, |name| name.len()), TEXT_ID_BYTES_MAX)?;
         }
         if !seen.insert((entity, *key)) {
             return reject(format!("the request has two changes of {key} for the same client"));
@@ -50,6 +56,14 @@ mod tests {
         let records = alter_quotas(image, changes).unwrap().records;
         image.replay_all(&records).unwrap();
         records.len()
+    }
+
+    #[test]
+    fn a_quota_for_an_overlong_name_can_be_removed_but_not_set() {
+        let alter = |value| {
+            alter_quotas(&ClusterImage::default(), &[change(&"n".repeat(1025), QuotaKey::ProducerByteRate, value)])
+        };
+        assert_eq!([alter(Some(1.0)).is_ok(), alter(None).is_ok()], [false, true]);
     }
 
     #[test]

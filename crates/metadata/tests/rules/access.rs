@@ -55,7 +55,7 @@ fn acls_are_created_once_and_one_that_is_invalid_keeps_out_the_others() {
 }
 
 #[test]
-fn a_deletion_says_what_each_filter_matched_and_leaves_the_other_acls_of_the_resource() {
+fn a_deletion_reports_each_acl_with_its_first_filter_and_leaves_the_other_acls_of_the_resource() {
     let mut cluster = Cluster::new(1);
     let [read, write] = [Operation::Read, Operation::Write].map(|operation| acl("alice", operation, "t"));
     let of_bob = acl("bob", Operation::Read, "t");
@@ -66,10 +66,36 @@ fn a_deletion_says_what_each_filter_matched_and_leaves_the_other_acls_of_the_res
         AclFilter { operation: Some(Operation::Write), ..AclFilter::ALL },
     ];
     let delete = AdminCommand::DeleteAcls { filters, must_leave_one: false };
-    let deleted = vec![vec![read, write.clone()], Vec::new(), vec![write]];
+    let deleted = vec![vec![read, write], Vec::new(), Vec::new()];
     assert_eq!(cluster.run(&delete).unwrap(), CommandResponse::AclsDeleted { deleted });
     assert_eq!(acls(&cluster), [of_bob]);
     assert_eq!(decide(&cluster.image, &delete, 1).unwrap().records, []);
+}
+
+#[test]
+fn any_number_of_exact_filters_is_looked_up_and_too_many_searches_are_rejected() {
+    let mut cluster = Cluster::new(1);
+    let all: Vec<_> = (0..5000).map(|topic| acl("alice", Operation::Read, &format!("t{topic}"))).collect();
+    cluster.run(&create(&all)).unwrap();
+    let delete = |filters| AdminCommand::DeleteAcls { filters, must_leave_one: false };
+    assert!(is_invalid(cluster.run(&delete(vec![AclFilter::ALL; 5000]))));
+    let deleted = all.iter().map(|acl| vec![acl.clone()]).collect();
+    let response = cluster.run(&delete(all.iter().map(AclFilter::exactly).collect())).unwrap();
+    assert_eq!(response, CommandResponse::AclsDeleted { deleted });
+}
+
+#[test]
+fn the_names_and_salts_of_users_and_their_number_have_limits() {
+    let mut cluster = Cluster::new(1);
+    let set = |users: Vec<String>, salt: &[u8]| {
+        let change = change_alice(Sha256, Some(salt));
+        let changes = users.into_iter().map(|user| CredentialChange { user, ..change.clone() }).collect();
+        AdminCommand::AlterCredentials { changes }
+    };
+    cluster.run(&set(vec!["n".repeat(1024)], &[0; 1024])).unwrap();
+    assert!(is_invalid(cluster.run(&set(vec!["n".repeat(1025)], b"salt"))));
+    assert!(is_invalid(cluster.run(&set(vec!["alice".to_owned()], &[0; 1025]))));
+    assert!(is_invalid(cluster.run(&set((0..100_000).map(|user| format!("u{user}")).collect(), b"salt"))));
 }
 
 #[test]

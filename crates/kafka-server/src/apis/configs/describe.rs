@@ -15,6 +15,7 @@ use super::{
     ALL_BROKERS_SOURCE, BROKER, BROKER_FILE_SOURCE, BROKER_SOURCE, DEFAULT_SOURCE, GROUP, GROUP_CONFIG_SOURCE, TOPIC,
     broker, config_source, find_topic, type_code, unsupported_resource_type,
 };
+use crate::apis::admin_items::distinct;
 use crate::apis::admin_items::{ItemError, code_and_message};
 use crate::apis::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int8, text, texts};
@@ -58,7 +59,8 @@ impl Handler for DescribeConfigs {
                 .with_resource_name(resource.resource_name)
                 .with_configs(configs)
         };
-        Ok(DescribeConfigsResponse::default().with_results(request.resources.into_iter().map(describe).collect()))
+        let resources = distinct(request.resources, |it| (it.resource_type, it.resource_name.clone()));
+        Ok(DescribeConfigsResponse::default().with_results(resources.into_iter().map(describe).collect()))
     }
 }
 

@@ -18,6 +18,7 @@ use super::super::topics::{partition, resolve};
 use super::super::{Call, CloseConnection, Handler, KnownErrors};
 use super::late_commits::{Origin, origin};
 use super::{str_bytes, string_or_empty};
+use crate::apis::admin_items::{distinct, distinct_partitions};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int8, int32, int32s, int64, text as string};
 
@@ -320,18 +321,18 @@ impl Handler for OffsetFetch {
                 request.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
             let query = OffsetQuery {
                 group: request.group_id,
-                topics: topics.map(Iterator::collect),
+                topics: topics.map(distinct_partitions),
                 member: (String::new(), -1),
                 require_stable: request.require_stable,
             };
             return Ok(single_group_response(response, fetch(call, query).await, call.version));
         }
         let mut groups = Vec::with_capacity(request.groups.len());
-        for it in request.groups {
+        for it in distinct(request.groups, |group| group.group_id.clone()) {
             let topics = it.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
             let query = OffsetQuery {
                 group: it.group_id.clone(),
-                topics: topics.map(Iterator::collect),
+                topics: topics.map(distinct_partitions),
                 member: (string_or_empty(it.member_id.as_ref()), it.member_epoch),
                 require_stable: request.require_stable,
             };

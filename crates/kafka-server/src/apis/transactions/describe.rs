@@ -12,7 +12,7 @@ use kafka_protocol::messages::list_transactions_response::TransactionState as Li
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 
-use super::super::admin_items::distinct;
+use super::super::admin_items::{distinct, distinct_partitions};
 use super::super::groups::offsets::find_partition;
 use super::super::{Call, CloseConnection, Handler, KnownErrors};
 use crate::error::{self, Responder};
@@ -36,15 +36,12 @@ impl Handler for DescribeProducers {
         call: &Call,
         request: DescribeProducersRequest,
     ) -> Result<DescribeProducersResponse, CloseConnection> {
-        let mut topics = Vec::with_capacity(request.topics.len());
-        for topic in request.topics {
-            let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
-            for index in topic.partition_indexes {
-                partitions.push(describe_producers(call, &topic.name, index));
-            }
-            topics.push(TopicResponse::default().with_name(topic.name).with_partitions(partitions));
-        }
-        Ok(DescribeProducersResponse::default().with_topics(topics))
+        let topics = distinct_partitions(request.topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
+        let describe = |(name, indexes): (TopicName, Vec<i32>)| {
+            let partitions = indexes.into_iter().map(|index| describe_producers(call, &name, index)).collect();
+            TopicResponse::default().with_name(name).with_partitions(partitions)
+        };
+        Ok(DescribeProducersResponse::default().with_topics(topics.into_iter().map(describe).collect()))
     }
 }
 
