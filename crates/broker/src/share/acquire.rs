@@ -18,6 +18,7 @@ use super::batches::Span;
 use super::led::{FetchingSession, LedSharePartition, Loaded, unloaded};
 use super::session::SessionState;
 use super::{AcquiredRecords, SAVE_TIMEOUT};
+use crate::access::Caller;
 
 /// The most reads of the log in one attempt. Then other fetches and partitions get their turn.
 const READS_MAX: usize = 4;
@@ -119,9 +120,17 @@ impl LedSharePartition {
     }
 
     /// Releases or rejects one record, and waits until that is durable.
-    pub(super) async fn intervene(&self, offset: Offset, intervention: Intervention) -> Result<(), RequestError> {
+    pub(super) async fn intervene(
+        &self,
+        caller: &Caller,
+        offset: Offset,
+        intervention: Intervention,
+    ) -> Result<(), RequestError> {
         self.wait_until_loaded(Instant::now() + SAVE_TIMEOUT).await?;
-        let save = self.serve(|loaded, _| loaded.queue.intervene(offset, intervention))?.ok_or_else(unloaded)?;
+        let intervene = |loaded: &mut Loaded, _| {
+            loaded.queue.intervene(offset, intervention).inspect(|_| self.note_cause(loaded, caller, [offset..=offset]))
+        };
+        let save = self.serve(intervene)?.ok_or_else(unloaded)?;
         let save = save.map_err(|error| RequestError::new(ErrorCode::InvalidRecordState, error.to_string()))?;
         self.wait_until_saved(save, Instant::now() + SAVE_TIMEOUT).await
     }

@@ -6,9 +6,11 @@
 //!
 //! Dead letters are written for their owner, who has set the dead-letter topic. They wait while the owner lacks `Read`
 //! on the original's topic or `Write` on the dead-letter topic, and count against the owner's `producer_byte_rate`.
+//! They also count against that of the client who has rejected the record, or has released it for the last time.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,7 +29,7 @@ use highwater_types::{
 };
 
 use super::batches::Span;
-use super::led::LedSharePartition;
+use super::led::{LedSharePartition, Loaded};
 use crate::access::Caller;
 
 const RETRY_FIRST: Duration = Duration::from_millis(20);
@@ -82,7 +84,13 @@ impl LedSharePartition {
             };
             oversized.extend(&attempt.oversized);
             self.update(|loaded| {
-                attempt.committed.iter().for_each(|offset| loaded.queue.on_dead_letter_written(*offset));
+                for offset in &attempt.committed {
+                    loaded.queue.on_dead_letter_written(*offset);
+                    loaded.dead_letter_causes.remove(offset);
+                }
+                // Retention can end a dead letter, too.
+                let first = loaded.queue.unwritten_dead_letters(Offset::ZERO..=Offset::MAX).next();
+                loaded.dead_letter_causes = loaded.dead_letter_causes.split_off(&first.unwrap_or(Offset::MAX));
                 loaded.dead_letter_error.clone_from(&error);
             });
             let Some(error) = error else {
@@ -98,6 +106,22 @@ impl LedSharePartition {
         }
     }
 
+    /// Notes that `caller` has caused the dead letters at these offsets, if it has a quota.
+    pub(super) fn note_cause(
+        &self,
+        loaded: &mut Loaded,
+        caller: &Caller,
+        ranges: impl IntoIterator<Item = RangeInclusive<Offset>>,
+    ) {
+        if self.shares.quotas.client(caller, "").is_some() {
+            let mut cause = None;
+            for offset in ranges.into_iter().flat_map(|range| loaded.queue.unwritten_dead_letters(range)) {
+                let cause = cause.get_or_insert_with(|| Arc::new(caller.clone()));
+                loaded.dead_letter_causes.insert(offset, Arc::clone(cause));
+            }
+        }
+    }
+
     /// Returns the largest size of a dead letter with a copy. `None`: the queue writes no copies.
     fn copy_bytes_max(&self) -> Option<u32> {
         let config = self.config();
@@ -105,8 +129,7 @@ impl LedSharePartition {
         Some(self.shares.partitions().image().topic_by_name(name.as_str())?.config().max_message_bytes)
     }
 
-    /// Writes the first of the `letters`, and returns once they are committed. Writes none after a wait for the owner's
-    /// quota.
+    /// Writes the first of the `letters`, and returns once they are committed. Writes none after a wait for a quota.
     async fn write(&self, letters: &[DeadLetter]) -> Result<Attempt, RequestError> {
         let config = self.config();
         let image = self.shares.partitions().image();
@@ -128,7 +151,14 @@ impl LedSharePartition {
         }
         let source = image.topic(tp.topic).ok_or_else(|| failed("the topic was deleted".to_owned()))?;
         let owner = self.authorize_owner(&image, source, target)?;
-        let wait = self.charge_owner(owner.as_ref(), 0);
+        let cause_of = |loaded: &Loaded, letter: &DeadLetter| {
+            let is_other = |cause: &&Arc<Caller>| owner.as_ref().is_none_or(|owner| owner.principal != cause.principal);
+            loaded.dead_letter_causes.get(&letter.offset).filter(is_other).cloned()
+        };
+        let causes: Vec<Option<Arc<Caller>>> =
+            self.update(|loaded| letters.iter().map(|letter| cause_of(loaded, letter)).collect()).unwrap_or_default();
+        let payers = causes.iter().map(Option::as_deref).chain([owner.as_ref()]);
+        let wait = payers.map(|payer| self.charge(payer, 0)).max().unwrap_or_default();
         if !wait.is_zero() {
             tokio::time::sleep(wait.min(RETRY_MAX)).await;
             return Ok(Attempt::default());
@@ -139,9 +169,11 @@ impl LedSharePartition {
         let mut attempt = Attempt::default();
         let mut invalid = None;
         let mut add = |original: Option<Record>| {
-            let letter = &letters[attempt.committed.len() + attempt.oversized.len()];
+            let index = attempt.committed.len() + attempt.oversized.len();
+            let letter = &letters[index];
             match self.encode_within(bytes_max, source, letter, original.as_ref()) {
                 Ok(Some(batch)) => {
+                    self.charge(causes.get(index).and_then(Option::as_deref), batch.len());
                     batches.extend_from_slice(&batch);
                     attempt.committed.push(letter.offset);
                 }
@@ -171,7 +203,7 @@ impl LedSharePartition {
             return Ok(attempt);
         }
         let partition = PartitionId::new(tp.partition.get() % target.partitions.len().max(1) as u32);
-        self.charge_owner(owner.as_ref(), batches.len());
+        self.charge(owner.as_ref(), batches.len());
         let appended = self.append_dead_letters(TopicPartition::new(target.id, partition), batches.into()).await;
         appended
             .map_err(|error| RequestError { message: format!("{name}/{partition}: {}", error.message), ..error })?;
@@ -205,9 +237,9 @@ impl LedSharePartition {
         Ok(Some(owner))
     }
 
-    /// Charges the owner for `bytes` of dead letters, and returns how long the next ones have to wait.
-    fn charge_owner(&self, owner: Option<&Caller>, bytes: usize) -> Duration {
-        let client = owner.and_then(|owner| self.shares.quotas.client(owner, ""));
+    /// Charges a client for `bytes` of dead letters, and returns how long the next ones have to wait.
+    fn charge(&self, payer: Option<&Caller>, bytes: usize) -> Duration {
+        let client = payer.and_then(|payer| self.shares.quotas.client(payer, ""));
         client
             .map_or(Duration::ZERO, |client| client.charge(QuotaKey::ProducerByteRate, bytes, self.shares.clock.now()))
     }

@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use super::batches::BatchCache;
 use super::session::SessionState;
 use super::{SAVE_TIMEOUT, ShareRequests};
+use crate::access::Caller;
 
 /// The state of one group in one partition, for one leader epoch.
 pub(super) struct LedSharePartition {
@@ -80,6 +81,8 @@ pub(super) struct Loaded {
     pub active_sessions: usize,
     pub is_coordinator_full: bool,
     pub dead_letter_error: Option<String>,
+    /// The clients with quotas whose requests have caused the dead letters that are yet to be written.
+    pub dead_letter_causes: BTreeMap<Offset, Arc<Caller>>,
     /// The time (as `Now::elapsed`) at which the task runs the timers next.
     pub timer_at: Duration,
     /// This window's part of [`ShareRequests::window_records`].
@@ -109,6 +112,7 @@ impl Loaded {
             active_sessions: 0,
             is_coordinator_full,
             dead_letter_error: None,
+            dead_letter_causes: BTreeMap::new(),
             timer_at: Duration::ZERO,
             counted_records: 0,
             has_memory: true,

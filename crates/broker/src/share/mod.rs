@@ -256,7 +256,7 @@ impl ShareRequests {
         };
         let details = format!("offset {offset} of {}", partition_name(&self.partitions().image(), partition));
         let change = AdminChange::begin(caller, action, group.as_str())?.with_details(details);
-        change.end(led.intervene(offset, intervention).await)
+        change.end(led.intervene(caller, offset, intervention).await)
     }
 
     /// Returns the number of open sessions.

@@ -207,20 +207,26 @@ impl ShareSession {
             let applied = async {
                 let led = led?;
                 led.wait_until_loaded(deadline).await?;
-                self.apply(&led, of).map(|save| (led, save))
+                self.apply(caller, &led, of).map(|save| (led, save))
             };
             partitions.push((of.partition, applied.await));
         }
         Ok(PendingAcknowledgements { partitions, deadline })
     }
 
-    fn apply(&self, led: &LedSharePartition, of: &PartitionAcknowledgements) -> Result<SaveNumber, RequestError> {
+    fn apply(
+        &self,
+        caller: &Caller,
+        led: &LedSharePartition,
+        of: &PartitionAcknowledgements,
+    ) -> Result<SaveNumber, RequestError> {
         let applied = led.serve(|loaded, now| {
             if self.state.has_ended() {
                 return Err(reloading("a newer session of the member has replaced this one"));
             }
             let applied = loaded.queue.acknowledge(self.member(), &of.ranges, loaded.high_watermark, now);
             let save = applied.map_err(|error| RequestError::new(error.code(), error.to_string()))?;
+            led.note_cause(loaded, caller, of.ranges.iter().map(|range| range.first..=range.last));
             self.state.fetch_limit.lock().on_acknowledged(&of.ranges, now.elapsed);
             Ok(save)
         })?;

@@ -26,6 +26,11 @@ impl SharePartition {
         self.config.dead_letter_topic.is_some()
     }
 
+    /// Returns the records in a range whose dead letters are yet to be written.
+    pub fn unwritten_dead_letters(&self, offsets: std::ops::RangeInclusive<Offset>) -> impl Iterator<Item = Offset> {
+        self.dead.range(offsets).map(|(offset, _)| *offset).filter(|_| self.writes_dead_letters())
+    }
+
     pub(super) fn is_dead_record(&self, offset: Offset) -> bool {
         !self.writes_dead_letters() && self.dead.contains_key(&offset)
     }

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use highwater_broker::requests::{AlterGroupConfigs, Caller};
 use highwater_security::Principal;
-use highwater_types::ACCEPTS_DEAD_LETTERS_KEY;
+use highwater_types::share::Intervention;
 use highwater_types::share::{COPY_RECORD_KEY, DEAD_LETTER_OWNER_KEY, DEAD_LETTER_TOPIC_KEY};
+use highwater_types::{ACCEPTS_DEAD_LETTERS_KEY, Offset};
 
 use super::*;
 use crate::tests::access::{allow_user, identity};
@@ -124,6 +125,28 @@ async fn dead_letters_use_up_the_quota_of_their_owner() {
     let _session = fixture.reject(&"x".repeat(100_000)).await;
     eventually(|| fixture.end_of(dead_letters) == 1).await;
     assert!(!api.quotas.client(&alice(), "").unwrap().charge(key, 0, api.clock.now()).is_zero());
+}
+
+#[tokio::test]
+async fn dead_letters_use_up_the_quota_of_whoever_rejects_their_records() {
+    let (fixture, dead_letters) = Fixture::with_dead_letters_of_alice().await;
+    fixture.allow_alice((Operation::Read, ResourceType::Topic, "t")).await;
+    let (entity, key) = (QuotaEntity::User(Some("bob".into())), QuotaKey::ProducerByteRate);
+    let changes = vec![QuotaChange { entity, key, value: Some(QuotaValue::new(100.0).unwrap()) }];
+    fixture.fake.run(&AdminCommand::AlterQuotas { changes, validate_only: false }).unwrap();
+    for permission in [(Operation::Read, ResourceType::Group, GROUP), (Operation::Read, ResourceType::Topic, "t")] {
+        allow_user(&fixture.fake, &fixture.node, Principal::user("bob"), permission).await;
+    }
+    let (api, bob) = (fixture.node.handle.api(), Caller::local().acting_for(identity("bob")));
+    eventually(|| api.quotas.has_quotas()).await;
+    fixture.produce(&[&"x".repeat(100_000)]).await;
+    let mut session = fixture.session("m").await;
+    session.send(2, fixture.fetch(1, LONG_MS));
+    assert_eq!(session.fetched(2).await.len(), 1);
+    let group = GroupId::new(GROUP).unwrap();
+    soon(api.shares.intervene(&bob, group, fixture.tp, Offset::ZERO, Intervention::Reject)).await.unwrap();
+    eventually(|| fixture.end_of(dead_letters) == 1).await;
+    assert!(!api.quotas.client(&bob, "").unwrap().charge(key, 0, api.clock.now()).is_zero());
 }
 
 #[tokio::test]
