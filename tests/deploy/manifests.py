@@ -308,6 +308,9 @@ class TestSystemd:
     def test_the_time_to_stop_is_longer_than_a_shutdown(self):
         assert int(self.value("TimeoutStopSec")) > shutdown_seconds()
 
+    def test_the_broker_can_read_the_memory_and_the_kernel_version_in_proc(self):
+        assert not re.search("^ProcSubset=", self.unit, re.M)
+
     def test_the_unit_runs_an_existing_command_as_a_user_that_is_created(self):
         command = self.value("ExecStart").split()
         assert command[:3] == ["/usr/bin/highwater", "server", "--config"]
