@@ -387,6 +387,12 @@ proxies: release
 power-loss rounds="8": release
     timeout 3600 tests/power-loss/run.sh "{{ binary }}" --rounds {{ rounds }}
 
+# Check that overloads stay within control groups of 512 MiB and 2 GiB; takes pytest's arguments; skipped without root
+[group("before a release")]
+[positional-arguments]
+memory *arguments: server
+    timeout 3600 tests/python/pytest.sh "{{ server }}" --capture=no tests/memory "$@"
+
 # Check that memory, descriptors and disk space level off while clients come and go; needs at least 60 minutes for that
 [group("before a release")]
 soak minutes="120": release

@@ -62,7 +62,7 @@ summary() { # name, file with its output
     chart | kubernetes) grep -aE '^[0-9]+ passed|^Ran|writes|acknowledged' "$2" ;;
     dist-test | from-source) grep -a ^Ran "$2" ;;
     progress) grep -aE '^(Longest|FAULT)| ok$' "$2" ;;
-    power-loss) tail -n 1 "$2" ;;
+    power-loss | memory) tail -n 1 "$2" ;;
     runbooks) grep -aE '^[0-9]+ passed' "$2" ;;
     fuzz) grep -a executions "$2" ;;
     model) grep -a 'have passed' "$2" ;;
@@ -109,7 +109,7 @@ install_for() { # step
     proto) has buf || ! has micromamba || quietly "install buf" conda_install buf 1.66.0 ;;
     dist | dist-test) python_with_venv; has objcopy || debian binutils ;;
     test) tool cargo-nextest 0.9.132 ;;
-    deploy | grpc-client | proxies | envoy | conformance | connections | scale | soak) python_with_venv ;;
+    deploy | grpc-client | proxies | envoy | conformance | connections | scale | soak | memory) python_with_venv ;;
     s3) python_with_venv; { has curl && has openssl; } || debian curl openssl ;;
     code-blocks) python_with_venv; has kcat || debian kcat ;;
     runbooks) python_with_venv; has jq || debian jq ;;
@@ -241,7 +241,7 @@ searches=(model regressions simulation-long simulation-mirror scenarios delibera
 # end if a step has failed or was skipped. Keeps the output of the steps in target/nightly or target/weekly.
 check_scheduled() { # nightly or weekly
   local names=(scale soak) failed=() name hash code=0 kept=${CARGO_TARGET_DIR:-target}/$1
-  [ "$1" = weekly ] || names=(cargo-test "${searches[@]}" fuzz progress power-loss upgrade)
+  [ "$1" = weekly ] || names=(cargo-test "${searches[@]}" fuzz progress power-loss memory upgrade)
   hash=$({ date --utc +%FT%T && git rev-parse HEAD; } | sha256sum)
   export FIRST_SEED=${FIRST_SEED:-$((16#${hash:0:12} % 900000000 + 100000000))}
   # The justfile appends up to six zeros, and a seed must fit into the 63 bits of an integer in TOML.

@@ -1,0 +1,110 @@
+"""A server in a control group stays below its memory limit under any load, and a modest client keeps working."""
+
+import contextlib
+import resource
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from cgroup import MemoryGroup
+from loads import LOADS, MIB, ask, batch_of, commit, create_topic, fetch_request, in_parallel, produce
+from loads import wait_for_coordinators
+
+import wire
+from cluster import Node, reserve_ports, until
+
+resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+
+
+@pytest.fixture
+def node(binary, tmp_path, limit_mib):
+    try:
+        group = MemoryGroup(limit_mib * MIB)
+    except PermissionError:
+        pytest.skip("a control group needs root")
+    port = reserve_ports()
+    node = Node(
+        binary,
+        tmp_path,
+        node={"console_listen": "off", "metrics_listen": f"127.0.0.1:{port + 2}"},
+        controller={"listen": f"127.0.0.1:{port + 1}"},
+        broker={"listen": f"127.0.0.1:{port}"},
+    )
+    node.launcher = group.launcher()
+    node.start()
+    try:
+        until("the server is ready", node.is_ready)
+        assert f"bytes={limit_mib * MIB}" in node.log(), "the server knows its limit"
+        yield node
+    finally:
+        node.kill()
+        group.remove()
+
+
+@contextlib.contextmanager
+def modest_client(node):
+    """Writes and reads small records meanwhile. Fails if one of them fails, or if the server is killed or fenced."""
+    create_topic(node, "modest", 1)
+    connection, is_over = wire.Connection(node.kafka), threading.Event()
+    until("the first write", lambda: produce(connection, "modest", 0, batch_of(100)) == 0)
+
+    def run():
+        offset, slowest_s = 1, 0
+        while not is_over.wait(0.1):
+            began = time.monotonic()
+            assert produce(connection, "modest", 0, batch_of(100)) == 0
+            response = ask(connection, "Fetch", 4, fetch_request("modest", [0], offset))
+            assert response["Responses"][0]["Partitions"][0]["Records"]
+            offset, slowest_s = offset + 1, max(slowest_s, time.monotonic() - began)
+        return slowest_s
+
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(run)
+        try:
+            yield
+        finally:
+            is_over.set()
+            node.check_running()
+    print(f"peak {node.resident_bytes(most=True) // MIB} MiB, slowest write and read {running.result():.2f} s")
+    assert "sending clients to other brokers" not in node.log()
+
+
+@pytest.mark.parametrize("limit_mib", [512, 2048])
+def test_each_load_fits(node):
+    with modest_client(node):
+        for load in LOADS:
+            load(node, load.__name__)
+            print(f"{load.__name__}: peak so far {node.resident_bytes(most=True) // MIB} MiB")
+
+
+@pytest.mark.parametrize("limit_mib", [512, 2048])
+def test_all_loads_at_once_fit(node):
+    with modest_client(node):
+        in_parallel(lambda number: LOADS[number](node, LOADS[number].__name__), len(LOADS))
+
+
+@pytest.mark.parametrize("limit_mib", [2048])
+def test_freed_memory_returns_to_the_system(node):
+    idle = node.resident_bytes()
+    LOADS[0](node, "t")
+    gained = node.resident_bytes(most=True) - idle
+    assert gained > 100 * MIB
+    until("less than half is left", lambda: node.resident_bytes() < idle + gained / 2, within_s=60, pause_s=1)
+
+
+@pytest.mark.parametrize("limit_mib", [2048])
+def test_200_000_idle_groups_take_under_400_mib(node):
+    create_topic(node, "t", 1)
+    wait_for_coordinators(node, "t")
+
+    def commit_some(first):
+        connection = wire.Connection(node.kafka)
+        assert not any(commit(connection, f"g{group}", "t", [0]) for group in range(first, 200_000, 16))
+
+    in_parallel(commit_some, 16)
+    with modest_client(node):
+        # A scrape samples the lag of the groups.
+        assert node.metric("highwater_groups", state="Empty") >= 200_000
+        assert node.metric("highwater_findings", code="groups_not_checked") == 1
+    assert node.resident_bytes(most=True) < 400 * MIB
