@@ -125,19 +125,37 @@ pub(super) fn distinct<T, K: Ord>(mut items: Vec<T>, key: impl Fn(&T) -> K) -> V
     items
 }
 
-/// Returns each topic once, with each of its partitions once, in the order in which they are first named.
+/// Returns one item for each key, in the order in which the keys are first named. `merge` adds a later item to it.
+pub(super) fn merge_repeated<T, K: Ord>(
+    items: impl IntoIterator<Item = T>,
+    key: impl Fn(&T) -> K,
+    merge: impl Fn(&mut T, T),
+) -> Vec<T> {
+    let mut merged = Vec::new();
+    let mut positions = BTreeMap::new();
+    for item in items {
+        let position = *positions.entry(key(&item)).or_insert(merged.len());
+        match merged.get_mut(position) {
+            Some(first) => merge(first, item),
+            None => merged.push(item),
+        }
+    }
+    merged
+}
+
+/// Adds `more` to a list of what a request asks for. `None` asks for everything.
+pub(super) fn merge_selection<T>(selection: &mut Option<Vec<T>>, more: Option<Vec<T>>) {
+    *selection = selection.take().zip(more).map(|(mut all, more)| {
+        all.extend(more);
+        all
+    });
+}
+
+/// Returns each topic once, with each of its partitions once.
 pub(super) fn distinct_partitions<N: Ord + Clone>(
     topics: impl IntoIterator<Item = (N, Vec<i32>)>,
 ) -> Vec<(N, Vec<i32>)> {
-    let mut merged: Vec<(N, Vec<i32>)> = Vec::new();
-    let mut positions = BTreeMap::new();
-    for (name, indexes) in topics {
-        let position = *positions.entry(name).or_insert_with_key(|name: &N| {
-            merged.push((name.clone(), Vec::new()));
-            merged.len() - 1
-        });
-        merged[position].1.extend(indexes);
-    }
+    let merged = merge_repeated(topics, |(name, _)| name.clone(), |(_, indexes), (_, more)| indexes.extend(more));
     merged.into_iter().map(|(name, indexes)| (name, distinct(indexes, |index| *index))).collect()
 }
 
@@ -150,6 +168,15 @@ pub(super) fn duplicates<T: Ord + Clone>(items: impl IntoIterator<Item = T>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_repeated_item_asks_for_all_that_its_repeats_ask_for() {
+        let topics = [("b", vec![2, 1]), ("a", vec![0]), ("b", vec![1, 3])];
+        assert_eq!(distinct_partitions(topics), [("b", vec![2, 1, 3]), ("a", vec![0])]);
+        let asked = [(1, Some(vec!['x'])), (2, Some(vec!['x'])), (1, Some(vec!['y'])), (2, None), (2, Some(vec!['z']))];
+        let merged = merge_repeated(asked, |(key, _)| *key, |first, later| merge_selection(&mut first.1, later.1));
+        assert_eq!(merged, [(1, Some(vec!['x', 'y'])), (2, None)]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_without_a_timeout_waits_for_one_second() {

@@ -15,8 +15,8 @@ use super::{
     ALL_BROKERS_SOURCE, BROKER, BROKER_FILE_SOURCE, BROKER_SOURCE, DEFAULT_SOURCE, GROUP, GROUP_CONFIG_SOURCE, TOPIC,
     broker, config_source, find_topic, type_code, unsupported_resource_type,
 };
-use crate::apis::admin_items::distinct;
 use crate::apis::admin_items::{ItemError, code_and_message};
+use crate::apis::admin_items::{merge_repeated, merge_selection};
 use crate::apis::{Call, CloseConnection, Handler, KnownErrors};
 use crate::layout::{Layout, array, int8, text, texts};
 
@@ -38,8 +38,7 @@ impl Handler for DescribeConfigs {
         let describe = |resource: DescribeConfigsResource| {
             let described = describe(call, &resource);
             let (code, message) = code_and_message(&described);
-            // The client gets all configs if it sends no list of keys, or an empty one.
-            let keys = resource.configuration_keys.filter(|keys| !keys.is_empty());
+            let keys = resource.configuration_keys;
             let is_requested =
                 |config: &DescribeConfigsResourceResult| keys.as_ref().is_none_or(|keys| keys.contains(&config.name));
             let mut configs = described.unwrap_or_default();
@@ -59,7 +58,16 @@ impl Handler for DescribeConfigs {
                 .with_resource_name(resource.resource_name)
                 .with_configs(configs)
         };
-        let resources = distinct(request.resources, |it| (it.resource_type, it.resource_name.clone()));
+        // The client gets all configs if it sends no list of keys, or an empty one.
+        let resources = request.resources.into_iter().map(|mut resource| {
+            resource.configuration_keys.take_if(|keys| keys.is_empty());
+            resource
+        });
+        let resources = merge_repeated(
+            resources,
+            |resource| (resource.resource_type, resource.resource_name.clone()),
+            |first, later| merge_selection(&mut first.configuration_keys, later.configuration_keys),
+        );
         Ok(DescribeConfigsResponse::default().with_results(resources.into_iter().map(describe).collect()))
     }
 }

@@ -18,7 +18,7 @@ use super::super::topics::{partition, resolve};
 use super::super::{Call, CloseConnection, Handler, KnownErrors};
 use super::late_commits::{Origin, origin};
 use super::{str_bytes, string_or_empty};
-use crate::apis::admin_items::{distinct, distinct_partitions};
+use crate::apis::admin_items::{distinct_partitions, merge_repeated, merge_selection};
 use crate::error::{self, Responder};
 use crate::layout::{Layout, array, int8, int32, int32s, int64, text as string};
 
@@ -328,7 +328,12 @@ impl Handler for OffsetFetch {
             return Ok(single_group_response(response, fetch(call, query).await, call.version));
         }
         let mut groups = Vec::with_capacity(request.groups.len());
-        for it in distinct(request.groups, |group| group.group_id.clone()) {
+        let asked = merge_repeated(
+            request.groups,
+            |group| group.group_id.clone(),
+            |first, later| merge_selection(&mut first.topics, later.topics),
+        );
+        for it in asked {
             let topics = it.topics.map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)));
             let query = OffsetQuery {
                 group: it.group_id.clone(),
