@@ -1,12 +1,12 @@
 //! The quota for creating and deleting partitions (KIP-599), for every protocol.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use highwater_metadata::TopicState;
+use highwater_metadata::{PARTITIONS_PER_TOPIC_MAX, TopicState};
 use highwater_replica::Clock;
 use highwater_security::QuotaKey;
-use highwater_types::{Outcome, RequestError, TopicId};
+use highwater_types::{ErrorCode, Outcome, RequestError, TopicId};
 
 use super::admin::{AdminRequests, AlterTopic, CreateTopic, TopicToDelete};
 use crate::access::Caller;
@@ -15,6 +15,8 @@ use crate::quotas::MeteredClient;
 /// The most partitions that are charged before a change. A client keeps that charge if it does not wait for the
 /// response, and an absurd number must not lock it out forever.
 const ADVANCE_CHARGE_MAX: usize = 10_000;
+/// The most new partitions for which one request can ask. The controller places each one, also if it only validates.
+const NEW_PARTITIONS_MAX: usize = 200_000;
 
 /// Carries out the changes of one request to topics, and charges its client for the partitions.
 pub struct PartitionQuota<'a> {
@@ -24,6 +26,7 @@ pub struct PartitionQuota<'a> {
     client: Option<MeteredClient<'a>>,
     may_reject: bool,
     has_rejected: AtomicBool,
+    new_partitions: AtomicUsize,
 }
 
 impl<'a> PartitionQuota<'a> {
@@ -35,12 +38,32 @@ impl<'a> PartitionQuota<'a> {
         client: Option<MeteredClient<'a>>,
         may_reject: bool,
     ) -> Self {
-        Self { admin, clock, client, may_reject, has_rejected: AtomicBool::new(false) }
+        Self {
+            admin,
+            clock,
+            client,
+            may_reject,
+            has_rejected: AtomicBool::new(false),
+            new_partitions: AtomicUsize::new(0),
+        }
     }
 
     pub async fn create_topic(&self, caller: &Caller, topic: CreateTopic) -> Result<TopicState, RequestError> {
-        let expected = (!topic.validate_only).then(|| self.partitions_of_new(&topic));
+        let expected = self.partitions_of_new(&topic);
+        self.count_new_partitions(expected)?;
+        let expected = (!topic.validate_only).then_some(expected);
         self.meter(expected, Box::pin(self.admin.create_topic(caller, topic)), |created| created.partitions.len()).await
+    }
+
+    /// Fails once the request has asked for too many partitions. A topic that is too large gets an error of its own.
+    fn count_new_partitions(&self, partitions: usize) -> Result<(), RequestError> {
+        if partitions > PARTITIONS_PER_TOPIC_MAX as usize
+            || self.new_partitions.fetch_add(partitions, Ordering::Relaxed) + partitions <= NEW_PARTITIONS_MAX
+        {
+            return Ok(());
+        }
+        let message = format!("one request can add {NEW_PARTITIONS_MAX} partitions; send this topic in another one");
+        Err(RequestError::new(ErrorCode::PolicyViolation, message))
     }
 
     /// Returns the number of partitions that creating `topic` is expected to add.
@@ -61,6 +84,7 @@ impl<'a> PartitionQuota<'a> {
         let before = self.admin.link.image().topic_by_name(&change.name).map_or(0, |topic| topic.partitions.len());
         let added = |altered: &TopicState| altered.partitions.len().saturating_sub(before);
         let expected = (change.partitions as usize).saturating_sub(before).max(change.new_partitions.len());
+        self.count_new_partitions(expected)?;
         self.meter(counts.then_some(expected), Box::pin(self.admin.alter_topic(caller, change)), added).await
     }
 

@@ -74,3 +74,19 @@ async fn parallel_creations_of_topics_share_the_quota_and_failed_ones_are_refund
     assert_eq!(errors, [None, Some(ErrorCode::Throttled), Some(ErrorCode::Throttled)]);
     node.stop().await;
 }
+
+#[tokio::test]
+async fn one_request_can_ask_for_200_000_new_partitions() {
+    let fake = Fake::start(1).await;
+    let node = start_alone(&fake, SimDisk::new(1)).await;
+    let api = node.handle.api();
+    let quota = PartitionQuota::new(&api.admin, &api.clock, None, true);
+    let mut errors = Vec::new();
+    for _ in 0..21 {
+        // An invalid name spares the controller the placement.
+        let topic = CreateTopic { name: "?".to_owned(), partitions: 10_000, validate_only: true, ..Default::default() };
+        errors.push(quota.create_topic(&Caller::local(), topic).await.unwrap_err().code);
+    }
+    assert_eq!(errors[19..], [ErrorCode::InvalidTopicName, ErrorCode::PolicyViolation]);
+    node.stop().await;
+}
