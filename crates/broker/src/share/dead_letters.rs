@@ -29,7 +29,7 @@ use highwater_types::{
 };
 
 use super::batches::Span;
-use super::led::{LedSharePartition, Loaded};
+use super::led::{LedSharePartition, Loaded, unloaded};
 use crate::access::Caller;
 
 const RETRY_FIRST: Duration = Duration::from_millis(20);
@@ -155,10 +155,14 @@ impl LedSharePartition {
             let is_other = |cause: &&Arc<Caller>| owner.as_ref().is_none_or(|owner| owner.principal != cause.principal);
             loaded.dead_letter_causes.get(&letter.offset).filter(is_other).cloned()
         };
-        let causes: Vec<Option<Arc<Caller>>> =
-            self.update(|loaded| letters.iter().map(|letter| cause_of(loaded, letter)).collect()).unwrap_or_default();
-        let payers = causes.iter().map(Option::as_deref).chain([owner.as_ref()]);
-        let wait = payers.map(|payer| self.charge(payer, 0)).max().unwrap_or_default();
+        let causes: Vec<Option<Arc<Caller>>> = self
+            .update(|loaded| letters.iter().map(|letter| cause_of(loaded, letter)).collect())
+            .ok_or_else(unloaded)?;
+        // The letters of a client that has used up its quota wait, and those behind them do not.
+        let waits: Vec<Duration> = causes.iter().map(|cause| self.charge(cause.as_deref(), 0)).collect();
+        let wait = self.charge(owner.as_ref(), 0).max(waits.iter().copied().min().unwrap_or_default());
+        let due = letters.iter().zip(causes).zip(waits).filter(|(_, wait)| wait.is_zero()).map(|(due, _)| due);
+        let (letters, causes): (Vec<&DeadLetter>, Vec<_>) = due.unzip();
         if !wait.is_zero() {
             tokio::time::sleep(wait.min(RETRY_MAX)).await;
             return Ok(Attempt::default());
@@ -168,12 +172,13 @@ impl LedSharePartition {
         let mut batches = Vec::new();
         let mut attempt = Attempt::default();
         let mut invalid = None;
+        let mut charges = Vec::new();
         let mut add = |original: Option<Record>| {
             let index = attempt.committed.len() + attempt.oversized.len();
-            let letter = &letters[index];
+            let letter = letters[index];
             match self.encode_within(bytes_max, source, letter, original.as_ref()) {
                 Ok(Some(batch)) => {
-                    self.charge(causes.get(index).and_then(Option::as_deref), batch.len());
+                    charges.push((causes[index].as_deref(), batch.len()));
                     batches.extend_from_slice(&batch);
                     attempt.committed.push(letter.offset);
                 }
@@ -207,6 +212,7 @@ impl LedSharePartition {
         let appended = self.append_dead_letters(TopicPartition::new(target.id, partition), batches.into()).await;
         appended
             .map_err(|error| RequestError { message: format!("{name}/{partition}: {}", error.message), ..error })?;
+        charges.into_iter().for_each(|(cause, bytes)| _ = self.charge(cause, bytes));
         Ok(attempt)
     }
 
