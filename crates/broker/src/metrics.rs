@@ -27,6 +27,8 @@ impl Api {
 
 /// Adds the metrics of the server for Kafka's protocol, which is in another crate, to a page.
 pub type KafkaScrape = Box<dyn Fn(&mut Page) + Send + Sync>;
+/// Returns names of budgets, each with its used bytes.
+pub type MemoryUse = Box<dyn Fn() -> Vec<(&'static str, usize)> + Send + Sync>;
 
 /// The counters of the requests that a broker serves.
 #[derive(Default)]
@@ -41,6 +43,8 @@ pub struct BrokerMetrics {
     pub aborts: Counter,
     /// Adds the metrics of the server for Kafka's protocol. Unset until it runs.
     pub kafka: OnceLock<KafkaScrape>,
+    /// Returns the used bytes of the gateway's budgets. Unset until it runs.
+    pub gateway_memory: OnceLock<MemoryUse>,
 }
 
 /// Rejected requests, by API and error code.

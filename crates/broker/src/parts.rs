@@ -207,7 +207,8 @@ impl BrokerParts {
         let scrape = BrokerScrape {
             partitions: partitions.clone(),
             throttles: self.replicas.throttles.clone(),
-            produce_budget: self.records.produce_budget.clone(),
+            records: self.records.clone(),
+            client_budgets: self.connections.budgets.clone(),
             metrics: self.metrics.clone(),
             replica_metrics: self.replicas.metrics.clone(),
             connections: self.connections.metrics.clone(),

@@ -1,6 +1,7 @@
 //! Writes the metrics page of a broker, from its counters and its current state.
 
 mod groups;
+mod memory;
 mod mirrors;
 mod queues;
 mod tier;
@@ -13,7 +14,7 @@ use highwater_coordination::{group, transaction};
 use highwater_diagnostics::{Severity, find};
 use highwater_metrics::{Page, families as f};
 use highwater_replica::{Partitions, ReplicaMetrics, Throttles, TopicCounters, Topics};
-use highwater_transport::{Budget, ConnectionMetrics, TooSlow};
+use highwater_transport::{ClientBudgets, ConnectionMetrics, TooSlow};
 use highwater_types::{ErrorCode, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TimestampMs, TopicId};
 
 use self::groups::{GroupTopics, Progress};
@@ -23,6 +24,7 @@ use crate::controller_link::ClusterLink;
 use crate::coordinator::{Coordinators, GroupLag, Inspect};
 use crate::metrics::{Api, BrokerMetrics};
 use crate::mirrors::MirrorsLink;
+use crate::records::RecordRequests;
 use crate::requests::InsightRequests;
 use crate::share::ShareRequests;
 
@@ -36,7 +38,8 @@ const FINDINGS_AGE_MAX: Duration = Duration::from_secs(30);
 pub struct BrokerScrape {
     pub(crate) partitions: Arc<Partitions>,
     pub(crate) throttles: Arc<Throttles>,
-    pub(crate) produce_budget: Budget,
+    pub(crate) records: Arc<RecordRequests>,
+    pub(crate) client_budgets: Arc<ClientBudgets>,
     pub(crate) metrics: Arc<BrokerMetrics>,
     pub(crate) replica_metrics: Arc<ReplicaMetrics>,
     pub(crate) connections: Arc<ConnectionMetrics>,
@@ -71,6 +74,7 @@ impl BrokerScrape {
         self.lags(page).await;
         self.queues(page).await;
         self.transactions(metrics, page).await;
+        self.memory(page);
         self.findings(page).await;
     }
 
@@ -146,7 +150,7 @@ impl BrokerScrape {
             }
         }
         page.add(&f::PRODUCE_THROTTLED, &[], metrics.produce_throttled.get());
-        page.add(&f::PRODUCE_PENDING_BYTES, &[], self.produce_budget.used());
+        page.add(&f::PRODUCE_PENDING_BYTES, &[], self.records.produce_budget.used());
         // The order matters: a connection that closes between the two reads must not be counted twice.
         let closed = self.connections.closed.get();
         let accepted = self.connections.accepted.get();

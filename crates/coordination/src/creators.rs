@@ -161,7 +161,8 @@ impl Creators {
         self.ids.get(id)?.creator.as_ref()
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    /// Returns the estimated memory of all ids.
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 

@@ -73,6 +73,12 @@ impl Gateway {
         self.state.availability.clone()
     }
 
+    /// Returns a function that names the service's budgets, each with its used bytes. It does not keep the service.
+    pub fn memory_use(&self) -> impl Fn() -> Vec<(&'static str, usize)> + use<> {
+        let state = Arc::downgrade(&self.state);
+        move || state.upgrade().map(|state| state.memory_use()).unwrap_or_default()
+    }
+
     /// Adds this service to `routes`.
     pub fn mount(self, routes: Routes) -> Routes {
         let bytes_max = self.state.limits.message_bytes_max;

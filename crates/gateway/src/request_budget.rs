@@ -52,6 +52,10 @@ impl RequestBudget {
         Self(FairBytes::new(limits.request_bytes_max))
     }
 
+    pub fn used(&self) -> usize {
+        self.0.used()
+    }
+
     /// Lets `share` cover `request`, and no earlier one. Fails if the client has its share of the budget.
     pub fn cover(&self, share: &mut RequestShare, request: &v1::PublishRequest) -> Result<(), v1::Error> {
         share.charge = None;

@@ -99,6 +99,16 @@ impl GatewayState {
         }
     }
 
+    /// Returns the names of the gateway's budgets in the memory ledger, each with its used bytes.
+    pub fn memory_use(&self) -> Vec<(&'static str, usize)> {
+        let producers = [&self.unacknowledged, &self.by_leader, &self.by_all].into_iter().filter_map(OnceCell::get);
+        vec![
+            ("gateway_reads", self.fetch_memory.used() + self.read_memory.used()),
+            ("gateway_requests", self.requests.used()),
+            ("gateway_buffers", producers.map(|producer| producer.buffer.used()).sum()),
+        ]
+    }
+
     /// Returns the sender of a call.
     pub fn caller<T>(&self, request: &Request<T>) -> Caller {
         Caller::new(request.extensions(), self.control.clone())

@@ -51,6 +51,11 @@ impl<K> FairBytes<K> {
         Self(Arc::new(Pool { total, held, freed: Notify::new() }))
     }
 
+    /// Returns the bytes that all clients hold.
+    pub fn used(&self) -> usize {
+        self.0.held.lock().by_all
+    }
+
     pub fn share(&self, client: K) -> ByteShare<K> {
         ByteShare { pool: Arc::clone(&self.0), client }
     }

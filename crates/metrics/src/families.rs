@@ -448,6 +448,10 @@ families! {
     MEMORY_BUDGET: Gauge "highwater_memory_budget_bytes" ["budget"] in "bytes"
         "The most memory that a budget of the broker can take.",
         meaning: "The most memory that a [budget](../guides/sizing.md#memory) of the broker can take.";
+    MEMORY_USED: Gauge "highwater_memory_used_bytes" ["budget"] in "bytes"
+        "The memory that counts against a budget now. The budgets follower_reads and compaction have no sample.",
+        alert: "`groups` or `transactions` above half of `highwater_memory_budget_bytes`: delete unused groups, or add \
+            memory. The other budgets fill under load, and their clients wait.";
     PROCESS_FDS: Gauge "process_open_fds" [] "Open file descriptors.",
         alert: "Close to the limit of open files.";
 }

@@ -286,6 +286,11 @@ impl Partitions {
         self.context.tiering.as_ref()
     }
 
+    /// Returns the memory that counts against `broker.cache_bytes`.
+    pub fn cached_bytes(&self) -> usize {
+        self.opener.cached_bytes()
+    }
+
     pub fn me(&self) -> BrokerId {
         self.context.me
     }

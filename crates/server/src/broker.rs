@@ -118,6 +118,7 @@ impl Broker {
         let mirrors = MirrorService::start(api.clone(), coordinators, sources, &parts.replicas.tasks, &parts.mirrors);
         let for_nodes = node_routes(&parts, &joined, &mirrors, &health);
         let gateway = gateway(&api, internal_port);
+        let _ = api.metrics.gateway_memory.set(Box::new(gateway.memory_use()));
         parts.replicas.tasks.spawn(report_health(api.clone(), health.clone(), gateway.availability()));
         let for_clients = gateway.mount(client_routes(&parts, &api, &mirrors, &health));
         let authentication = Arc::clone(&api.authentication);

@@ -21,7 +21,10 @@ use highwater_proto::internal::reports_client::ReportsClient;
 use highwater_proto::v1::data_client::DataClient;
 use highwater_proto::v1::list_offsets_partition::At;
 use highwater_proto::{topic_id_bytes, v1};
-use highwater_types::{BrokerId, GroupId, HostPort, MemberChange, MemberId, MemberStatus, Offset, TopicPartition};
+use highwater_types::{
+    BrokerId, GroupId, HostPort, MemberChange, MemberId, MemberStatus, Offset, PartitionId, TopicPartition,
+};
+use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{CallError, Coordinators, Inspect};
@@ -34,6 +37,9 @@ const TRANSACTIONS_MAX: usize = 100;
 const SAMPLE_BYTES: usize = 2 << 10;
 /// The number of partitions in one request. Each needs two offsets, and a leader accepts 10,000 in a request.
 const PARTITIONS_PER_REQUEST: usize = 1000;
+
+/// The groups that one coordinator has sampled, and the number of those that it has left out.
+type Sample = Result<(Vec<GroupProgress>, usize), Elapsed>;
 
 /// The lag of a group, and who its members are.
 #[derive(Debug, Clone, PartialEq)]
@@ -125,20 +131,21 @@ impl Coordinators {
     /// half of it at most. Leaves out the groups whose coordinator does not respond in time.
     async fn sample_lags(&self) -> Vec<GroupLag> {
         let (loaded, mut room) = (self.groups.loaded_partitions(), self.lag_bytes_max / SAMPLE_BYTES);
-        let idle_weight_max = room / 2 / loaded.len().max(1);
-        let request = Request::SampleProgress { idle_weight_max };
-        let ask = |partition| timeout(RESPONSE_TIMEOUT, self.groups.call(partition, request.clone()));
-        let (mut found, mut unwatched, mut is_complete) = (Vec::new(), 0, true);
-        for response in join_all(loaded.into_iter().map(ask)).await {
-            match response {
-                Ok(Ok(Response::Sample(groups, left_out))) => {
-                    found.extend(groups);
-                    unwatched += left_out;
-                }
-                // Another broker coordinates these groups by now.
-                Ok(_) => {}
-                Err(_) => is_complete = false,
-            }
+        let mut samples = self.ask_for_samples(loaded, room / 2).await;
+        let is_short = |sample: &Sample| sample.as_ref().is_ok_and(|(_, left_out)| *left_out > 0);
+        let (short, whole): (Vec<_>, Vec<_>) = samples.iter().partition(|(_, sample)| is_short(sample));
+        if !short.is_empty() && !whole.is_empty() {
+            // The coordinators that have left groups out divide what the others do not need.
+            let groups = whole.into_iter().flat_map(|(_, sample)| sample).flat_map(|(groups, _)| groups);
+            let used: usize = groups.filter(|group| group.members.is_empty()).map(GroupProgress::weight).sum();
+            let short = short.into_iter().map(|(partition, _)| *partition).collect();
+            samples.extend(self.ask_for_samples(short, (room / 2).saturating_sub(used)).await);
+        }
+        let is_complete = samples.values().all(Result::is_ok);
+        let (mut found, mut unwatched) = (Vec::new(), 0);
+        for (groups, left_out) in samples.into_values().flatten() {
+            found.extend(groups);
+            unwatched += left_out;
         }
         found.sort_by_key(|group| group.members.is_empty());
         found.retain(|group| {
@@ -152,6 +159,26 @@ impl Coordinators {
         backlogs.observe(&groups, self.now());
         backlogs.unwatched_groups = unwatched;
         groups
+    }
+
+    /// Asks coordinators for their samples. They get equal parts of `idle_weight` for their groups without members.
+    async fn ask_for_samples(&self, shards: Vec<PartitionId>, idle_weight: usize) -> BTreeMap<PartitionId, Sample> {
+        let request = &Request::SampleProgress { idle_weight_max: idle_weight / shards.len().max(1) };
+        let ask = |partition| async move {
+            let response = timeout(RESPONSE_TIMEOUT, self.groups.call(partition, request.clone())).await;
+            let sample = response.map(|response| match response {
+                Ok(Response::Sample(groups, left_out)) => (groups, left_out),
+                // Another broker coordinates these groups by now.
+                _ => (Vec::new(), 0),
+            });
+            (partition, sample)
+        };
+        join_all(shards.into_iter().map(ask)).await.into_iter().collect()
+    }
+
+    /// Returns the memory that counts against `limits.lag_bytes_max`.
+    pub(crate) fn lag_bytes(&self) -> usize {
+        self.backlogs.lock().weight() * SAMPLE_BYTES
     }
 
     /// Returns the number of groups that did not fit into the last sample.

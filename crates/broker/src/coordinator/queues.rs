@@ -48,6 +48,12 @@ impl StoredRecords {
 }
 
 impl Coordinators {
+    /// Returns the number of unfinished records that the loaded coordinators store, as of their last saves.
+    pub(crate) fn stored_queue_records(&self) -> usize {
+        let (loaded, by_shard) = (self.groups.loaded_partitions(), self.stored_records.by_shard.lock());
+        loaded.iter().filter_map(|shard| by_shard.get(shard)).sum()
+    }
+
     async fn ask_share(&self, group: &GroupId, request: ShareRequest) -> Result<ShareResponse, RequestError> {
         self.ask_share_as(None, group, request).await
     }

@@ -4,6 +4,7 @@
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -62,6 +63,8 @@ pub(super) struct DriverContext<S: Shard> {
     /// The topics that groups can subscribe to.
     pub topics: watch::Sender<Topics>,
     pub decompressed_bytes_max: usize,
+    /// The estimated memory of all loaded shards.
+    pub bytes: AtomicUsize,
 }
 
 /// The runtime's side of a shard that is loaded, or is being loaded.
@@ -106,11 +109,17 @@ where
         let RuntimeConfig { topic, decompressed_bytes_max, metadata_delay } = config;
         let make = Box::new(make);
         let topics = watch::Sender::default();
-        let context = DriverContext { clock, partitions, make, actions, topics, decompressed_bytes_max };
+        let bytes = AtomicUsize::new(0);
+        let context = DriverContext { clock, partitions, make, actions, topics, decompressed_bytes_max, bytes };
         let this =
             Arc::new(Self { topic, metadata_delay, access, context: Arc::new(context), shards: Mutex::default() });
         tasks.spawn(Arc::clone(&this).follow_metadata(tasks.clone(), stopping.clone()));
         (this, wanted)
+    }
+
+    /// Returns the estimated memory of the loaded shards.
+    pub(crate) fn bytes(&self) -> usize {
+        self.context.bytes.load(Ordering::Relaxed)
     }
 
     async fn follow_metadata(self: Arc<Self>, tasks: TaskTracker, stopping: CancellationToken) {

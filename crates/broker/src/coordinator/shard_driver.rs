@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use highwater_coordination::{CoordinatorRecord, Creators, Effects, Now, ProducerIdentity, RequestId, Shard, Write};
@@ -265,6 +266,8 @@ struct LoadedShard<S: Shard> {
     not_before: Option<Duration>,
     /// The cluster's topics have changed, and the shard has not been told.
     topics_pending: bool,
+    /// This shard's part of [`DriverContext::bytes`].
+    counted_bytes: usize,
     /// Cancelled when the shard is discarded. Its actions must then not be carried out any more.
     unloaded: CancellationToken,
 }
@@ -286,6 +289,7 @@ impl<S: Shard> LoadedShard<S> {
             topics: driver.context.topics.subscribe(),
             not_before: None,
             topics_pending: false,
+            counted_bytes: 0,
             unloaded: CancellationToken::new(),
         }
     }
@@ -306,6 +310,8 @@ impl<S: Shard> LoadedShard<S> {
         // arrived, however busy the shard is.
         let mut calls_before_timers: Option<usize> = None;
         while step.and_then(|()| self.release_committed()).is_ok() {
+            let bytes = self.shard.creators().map_or(0, |creators| creators.bytes());
+            self.count_bytes(bytes);
             let timer = self.next_timer().filter(|_| calls_before_timers.is_none_or(|left| left == 0));
             let changes = Arc::clone(&self.changes);
             let unload = self.unload.clone();
@@ -319,7 +325,7 @@ impl<S: Shard> LoadedShard<S> {
                     if calls_before_timers.is_some() { Ok(()) } else { self.run_timers() }
                 }
                 changed = self.topics.changed(), if !self.topics_pending => match changed {
-                    Ok(()) => { self.topics_pending = true; self.run_timers() }
+                    Ok(()) => { self.topics_pending = true; self.follow_topics().map(drop) }
                     Err(_) => Err(MustDiscard),
                 },
                 call = calls.recv() => match call {
@@ -338,7 +344,15 @@ impl<S: Shard> LoadedShard<S> {
                 tokio::task::yield_now().await;
             }
         }
+        self.count_bytes(0);
         self.discard(calls);
+    }
+
+    fn count_bytes(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.counted_bytes, bytes);
+        if before != bytes {
+            self.context.bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        }
     }
 
     fn now(&self) -> Now {
@@ -356,11 +370,21 @@ impl<S: Shard> LoadedShard<S> {
     /// Tells the shard about changed topics, and lets it handle the timers that are due.
     fn run_timers(&mut self) -> Result<(), MustDiscard> {
         let now = self.now();
+        if self.follow_topics()? && self.shard.next_timer().is_some_and(|due| due <= now.elapsed) {
+            let effects = self.shard.on_time(now);
+            self.apply_effects(effects)?;
+        }
+        Ok(())
+    }
+
+    /// Tells the shard about changed topics. Returns `false` if it can't decide anything now.
+    fn follow_topics(&mut self) -> Result<bool, MustDiscard> {
+        let now = self.now();
         if self.partition.check_append_own(self.epoch).is_err() {
             // The shard must not decide anything while its records can't be appended. If the leader epoch has ended,
             // `release_committed` notices it next.
             self.not_before = Some(now.elapsed + RETRY_PAUSE);
-            return Ok(());
+            return Ok(false);
         }
         self.not_before = None;
         if std::mem::take(&mut self.topics_pending) {
@@ -368,11 +392,7 @@ impl<S: Shard> LoadedShard<S> {
             let effects = self.shard.on_topics(now, &topics);
             self.apply_effects(effects)?;
         }
-        if self.shard.next_timer().is_some_and(|due| due <= now.elapsed) {
-            let effects = self.shard.on_time(now);
-            self.apply_effects(effects)?;
-        }
-        Ok(())
+        Ok(true)
     }
 
     fn handle(&mut self, call: QueuedCall<S>) -> Result<(), MustDiscard> {

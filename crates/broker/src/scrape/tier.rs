@@ -35,7 +35,9 @@ impl BrokerScrape {
         page.add(&f::TIER_READ_BYTES, &[], metrics.read_bytes.get());
         page.add(&f::TIER_READ_FAILURES, &[], metrics.read_failures.get());
         page.add(&f::TIER_DELETED_OBJECTS, &[], metrics.deleted_objects.get());
-        page.add(&f::TIER_CACHE_BYTES, &[], tiering.map_or(0, |tiering| tiering.reader.cached_bytes()));
+        let cached_bytes = tiering.map_or(0, |tiering| tiering.reader.cached_bytes());
+        page.add(&f::TIER_CACHE_BYTES, &[], cached_bytes);
+        page.add(&f::MEMORY_USED, &["tier_cache"], cached_bytes);
         page.add(&f::TIER_SCRUB_AGE, &[], scrub_age.as_secs_f64());
         page.add(&f::TIER_SCRUB_BYTES, &[], metrics.scrubbed_bytes.get());
         page.add(&f::TIER_LOST_OBJECTS, &["replaced"], metrics.replaced_objects.get());

@@ -25,7 +25,7 @@ mod task;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use highwater_env::Entropy;
@@ -257,6 +257,11 @@ impl ShareRequests {
         let details = format!("offset {offset} of {}", partition_name(&self.partitions().image(), partition));
         let change = AdminChange::begin(caller, action, group.as_str())?.with_details(details);
         change.end(led.intervene(caller, offset, intervention).await)
+    }
+
+    /// Returns the number of records in all windows, and the memory of the batches that they keep.
+    pub(crate) fn memory_use(&self) -> (usize, usize) {
+        (self.window_records.load(Ordering::Relaxed), self.cached_bytes.load(Ordering::Relaxed))
     }
 
     /// Returns the number of open sessions.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use highwater_types::share::{AcknowledgeType, Acknowledgement};
 
 /// An estimate of the memory that one record of a window takes with its indexes, in bytes.
-const RECORD_STATE_BYTES: usize = 128;
+pub const RECORD_STATE_BYTES: usize = 128;
 
 /// The number of records in the windows of one group, and in those of all groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -35,7 +35,7 @@ mod window;
 pub use acknowledge::AcknowledgeError;
 pub use admin::{InterventionError, RedriveError};
 pub use dead::DeadLetter;
-pub use limits::{FetchLimit, WindowUsage};
+pub use limits::{FetchLimit, RECORD_STATE_BYTES, WindowUsage};
 pub use locks::LockId;
 pub use partition::{LogRecord, SessionEnd, SharePartition};
 pub use save::{Save, SaveNumber};

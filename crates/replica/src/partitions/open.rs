@@ -88,6 +88,11 @@ impl LogOpener {
         }
     }
 
+    /// Returns the memory that the caches of all logs take.
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.log_config.cache_budget.used_bytes()
+    }
+
     /// Returns the number of logs that may be opened concurrently.
     pub(super) fn parallel_max(&self) -> usize {
         self.parallel_max

@@ -109,6 +109,29 @@ async fn only_the_first_online_broker_writes_what_is_wrong_with_the_cluster() {
 }
 
 #[tokio::test]
+async fn the_budgets_of_the_ledger_have_gauges_and_a_commit_counts_for_the_groups() {
+    let fake = Fake::start(1).await;
+    let node = crate::tests::whole::start_alone(&fake, SimDisk::new(1)).await;
+    let used = async |budget: &str| scrape(&node).await.value("highwater_memory_used_bytes", &[("budget", budget)]);
+    for budget in highwater_settings::LEDGER {
+        let expected = (!["follower_reads", "compaction"].contains(&budget.name)).then_some(0.0);
+        assert_eq!(used(budget.name).await, expected, "{}", budget.name);
+    }
+    let tp = fake.create_topic("t", &[1], &[]);
+    eventually(|| node.leads(tp)).await;
+    let client = highwater_client::Client::connect(format!("127.0.0.1:{}", node.handle.port())).await.unwrap();
+    let position = highwater_client::Position {
+        offset: highwater_types::Offset::ZERO,
+        leader_epoch: highwater_types::LeaderEpoch::NONE,
+    };
+    let (topic, metadata) = ("t".into(), "m".repeat(4000));
+    let offset =
+        highwater_client::OffsetToCommit { topic, topic_id: tp.topic, partition: tp.partition, position, metadata };
+    client.admin().alter_group_offsets("g", &[offset]).await.unwrap();
+    assert!((4000.0..6000.0).contains(&used("groups").await.unwrap()));
+}
+
+#[tokio::test]
 async fn every_metric_family_of_a_broker_exists_from_the_start() {
     let fake = Fake::start(1).await;
     let node = start(&fake, 1, SimDisk::new(1)).await;
@@ -122,7 +145,7 @@ async fn every_metric_family_of_a_broker_exists_from_the_start() {
         "highwater_certificate_",
         "highwater_tls_",
         "highwater_kafka_",
-        "highwater_memory_",
+        "highwater_memory_budget_",
         "process_",
     ];
     for family in

@@ -121,6 +121,11 @@ impl Backlogs {
         }
     }
 
+    /// Returns the number of the watched groups and of their partitions.
+    pub fn weight(&self) -> usize {
+        self.groups.values().map(|watches| 1 + watches.len()).sum()
+    }
+
     /// Forgets all groups but these, if the list is complete. The others were deleted, or have another coordinator.
     pub fn note_all_groups(&mut self, groups: &[GroupLag], is_complete: bool) {
         self.lacks_groups = !is_complete;

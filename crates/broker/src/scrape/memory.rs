@@ -1,0 +1,30 @@
+//! The use of the budgets of the memory ledger.
+
+use std::sync::atomic::Ordering;
+
+use highwater_coordination::share::RECORD_STATE_BYTES;
+use highwater_metrics::{Page, families as f};
+use highwater_settings::PRODUCER_BYTES;
+
+use super::BrokerScrape;
+
+impl BrokerScrape {
+    pub(super) fn memory(&self, page: &mut Page) {
+        let (clients, coordinators) = (&self.client_budgets, &self.coordinators);
+        let (window_records, queue_batches) = self.shares.memory_use();
+        let used = [
+            ("cache", self.partitions.cached_bytes()),
+            ("requests", self.records.produce_budget.used() + clients.requests.used() + clients.unread.used()),
+            ("responses", clients.unsent_bytes()),
+            ("large_batches", self.records.large_batch_memory.used()),
+            ("groups", coordinators.groups.bytes()),
+            ("transactions", coordinators.transactions.bytes()),
+            ("producers", self.replica_metrics.producers.load(Ordering::Relaxed) * PRODUCER_BYTES),
+            ("queues", (window_records + coordinators.stored_queue_records()) * RECORD_STATE_BYTES),
+            ("queue_batches", queue_batches),
+            ("lag", coordinators.lag_bytes()),
+        ];
+        let of_gateway = self.metrics.gateway_memory.get().into_iter().flat_map(|used| used());
+        used.into_iter().chain(of_gateway).for_each(|(budget, bytes)| page.add(&f::MEMORY_USED, &[budget], bytes));
+    }
+}
