@@ -19,6 +19,8 @@ use super::led::LedSharePartition;
 
 /// The bytes of one read of the log, unless its first batch is larger.
 const READ_BYTES: usize = 1 << 20;
+/// The same while the memory for batches is short. Most of a larger read would be dropped unused.
+const SMALL_READ_BYTES: usize = 64 << 10;
 /// A read ends early once its batches take this much memory.
 const READ_MEMORY_MAX: usize = 4 << 20;
 /// Timeout for records from the bucket, for dead letters and redrives. Fetches do not wait for them.
@@ -120,6 +122,27 @@ impl Drop for BatchCache {
     }
 }
 
+/// A read in progress. It counts like the batches that it will return, so that the reads of many share-partitions do
+/// not all find room at the same moment.
+struct ReadReservation<'a> {
+    all_bytes: &'a AtomicUsize,
+    bytes: usize,
+}
+
+impl<'a> ReadReservation<'a> {
+    fn new(all_bytes: &'a AtomicUsize, all_bytes_max: usize) -> Self {
+        let bytes = if all_bytes.load(Relaxed) + READ_BYTES <= all_bytes_max { READ_BYTES } else { SMALL_READ_BYTES };
+        all_bytes.fetch_add(bytes, Relaxed);
+        Self { all_bytes, bytes }
+    }
+}
+
+impl Drop for ReadReservation<'_> {
+    fn drop(&mut self) {
+        self.all_bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
 impl LedSharePartition {
     /// Reads committed batches. The first span has `offset`. Returns none if the log can't be read there now, but may
     /// be later: behind an open transaction, at a new leader, while files are replaced, or, without a `download_wait`,
@@ -130,16 +153,17 @@ impl LedSharePartition {
         isolation: IsolationLevel,
         download_wait: Option<Duration>,
     ) -> Result<Vec<Span>, PartitionError> {
+        let reserved = ReadReservation::new(&self.shares.cached_bytes, self.shares.limits.share_batch_bytes_max);
         let from = FetchFrom {
             partition: self.partition.tp(),
             offset,
             leader_epoch: self.epoch,
             last_fetched_epoch: LeaderEpoch::NONE,
             isolation,
-            max_bytes: READ_BYTES,
+            max_bytes: reserved.bytes,
             no_redirect: true,
         };
-        let bounds = ReadBounds { max_bytes: READ_BYTES, at_least_one: true, nearby: None, to_log_end: false };
+        let bounds = ReadBounds { max_bytes: reserved.bytes, at_least_one: true, nearby: None, to_log_end: false };
         let read = match download_wait {
             Some(timeout) => self.partition.fetch_with_download(&from, bounds, timeout).await,
             None => self.partition.fetch(&from, bounds, None),
@@ -149,7 +173,7 @@ impl LedSharePartition {
             read => read?,
         };
         let budget = &self.shares.records.read_budget;
-        let _permit = if read.records.is_replay() { budget.acquire(READ_BYTES).await } else { None };
+        let _permit = if read.records.is_replay() { budget.acquire(reserved.bytes).await } else { None };
         let pieces = match read.records.read_for_consumer().await {
             Ok(pieces) => pieces,
             Err(ReadError::Gone) => {
@@ -240,6 +264,14 @@ mod tests {
     fn add(cache: &mut BatchCache, offsets: std::ops::Range<i64>) {
         let span = Span { first: Offset::new(offsets.start), next: Offset::new(offsets.end), batch: None };
         cache.add(vec![span], IsolationLevel::default(), Offset::ZERO, Duration::ZERO);
+    }
+
+    #[test]
+    fn reads_beyond_the_memory_for_batches_are_small() {
+        let all_bytes = AtomicUsize::new(0);
+        let reads = [(); 3].map(|()| ReadReservation::new(&all_bytes, 2 * READ_BYTES));
+        assert_eq!(reads.map(|read| read.bytes), [READ_BYTES, READ_BYTES, SMALL_READ_BYTES]);
+        assert_eq!(all_bytes.load(Relaxed), 0);
     }
 
     #[test]
