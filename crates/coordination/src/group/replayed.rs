@@ -18,7 +18,8 @@ use crate::{Creators, EndMarker, ProducerIdentity};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct ReplayedGroups {
-    by_id: BTreeMap<GroupId, ReplayedGroup>,
+    /// Boxed, because the nodes of the map are only about two thirds full.
+    by_id: BTreeMap<GroupId, Box<ReplayedGroup>>,
     /// The number of records in the stored windows of all share groups.
     share_records: usize,
     /// The groups in which each producer has committed offsets within its open transaction.
@@ -34,7 +35,7 @@ pub(super) struct EndedTransaction {
 }
 
 impl Deref for ReplayedGroups {
-    type Target = BTreeMap<GroupId, ReplayedGroup>;
+    type Target = BTreeMap<GroupId, Box<ReplayedGroup>>;
 
     fn deref(&self) -> &Self::Target {
         &self.by_id
@@ -42,6 +43,18 @@ impl Deref for ReplayedGroups {
 }
 
 impl ReplayedGroups {
+    pub fn get(&self, id: &GroupId) -> Option<&ReplayedGroup> {
+        self.by_id.get(id).map(Box::as_ref)
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &ReplayedGroup> {
+        self.by_id.values().map(Box::as_ref)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&GroupId, &ReplayedGroup)> {
+        self.by_id.iter().map(|(id, entry)| (id, entry.as_ref()))
+    }
+
     pub fn find(&self, id: &GroupId) -> Result<&ReplayedGroup, Error> {
         self.get(id).ok_or_else(|| Error::UnknownGroup(id.clone()))
     }

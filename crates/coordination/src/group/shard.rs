@@ -94,7 +94,7 @@ impl GroupShard {
     }
 
     #[cfg(test)]
-    pub(super) fn groups(&self) -> &BTreeMap<GroupId, super::state::ReplayedGroup> {
+    pub(super) fn groups(&self) -> &BTreeMap<GroupId, Box<super::state::ReplayedGroup>> {
         &self.groups
     }
 

@@ -15,7 +15,7 @@ use super::shard::GroupShard;
 use super::state::{Member, ReplayedGroup};
 use super::{Heartbeat, JoinRequest, OffsetCommit, Protocol, Request, ShareRequest, SyncRequest};
 
-pub(super) const GROUP: usize = 1024;
+pub(super) const GROUP: usize = 1280;
 const MEMBER: usize = 1024;
 /// The assignments of a classic group are charged with at least this size for each member.
 const ASSIGNMENT_MIN: usize = 512;

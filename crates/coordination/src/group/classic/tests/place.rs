@@ -123,7 +123,7 @@ fn offsets_stay_until_room_is_needed_and_then_the_longest_unused_go_first() {
 
 #[test]
 fn unused_groups_are_deleted_when_they_hold_half_of_the_memory() {
-    let mut world = World::with(GroupConfig { bytes_max: 5000, ..GroupConfig::default() });
+    let mut world = World::with(GroupConfig { bytes_max: 6000, ..GroupConfig::default() });
     for name in ["a", "b", "c"] {
         world.commit_in_group(name);
         world.pass(Duration::from_secs(1));
