@@ -64,9 +64,11 @@ def batch_of(value_bytes):
 
 def fill(node, topic, partitions, value_bytes, total_bytes):
     create_topic(node, topic, partitions)
+    # The checksum of a large batch takes longer than a new connection may stay silent.
+    batch = batch_of(value_bytes)
     connection = wire.Connection(node.kafka)
     for number in range(total_bytes // value_bytes):
-        until("a write", lambda n=number: produce(connection, topic, n % partitions, batch_of(value_bytes)) == 0)
+        until("a write", lambda: produce(connection, topic, number % partitions, batch) == 0)
 
 
 def in_parallel(work, count):

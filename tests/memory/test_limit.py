@@ -1,16 +1,17 @@
 """A server in a control group stays below its memory limit under any load, and a modest client keeps working."""
 
 import contextlib
+import os
 import resource
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cgroup import MemoryGroup
 from loads import LOADS, MIB, ask, batch_of, commit, create_topic, fetch_request, in_parallel, produce
 from loads import wait_for_coordinators
 
+import cgroups
 import wire
 from cluster import Node, reserve_ports, until
 
@@ -20,7 +21,7 @@ resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_N
 @pytest.fixture
 def node(binary, tmp_path, limit_mib):
     try:
-        group = MemoryGroup(limit_mib * MIB)
+        group = cgroups.with_memory(f"highwater-memory-{os.getpid()}", limit_mib * MIB)
     except PermissionError:
         pytest.skip("a control group needs root")
     port = reserve_ports()
@@ -31,7 +32,7 @@ def node(binary, tmp_path, limit_mib):
         controller={"listen": f"127.0.0.1:{port + 1}"},
         broker={"listen": f"127.0.0.1:{port}"},
     )
-    node.launcher = group.launcher()
+    node.launcher = cgroups.launcher([group])
     node.start()
     try:
         until("the server is ready", node.is_ready)
@@ -39,7 +40,7 @@ def node(binary, tmp_path, limit_mib):
         yield node
     finally:
         node.kill()
-        group.remove()
+        group.rmdir()
 
 
 @contextlib.contextmanager

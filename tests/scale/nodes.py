@@ -10,12 +10,12 @@ import tempfile
 import time
 from pathlib import Path
 
+import cgroups
 import cluster
 import wire
 from links import Link
 
 MIB = 1 << 20
-CGROUPS = Path("/sys/fs/cgroup")
 CPU_PERIOD_US = 100_000
 CLOUD_FSYNC_MS, CLOUD_READ_BYTES_PER_S = 5, 125 * MIB
 DISCARDED = bytearray(MIB)
@@ -96,24 +96,18 @@ class Node(cluster.Node):
     def __init__(self, binary, directory, link, **sections):
         super().__init__(binary, directory, **sections)
         self.link, self.cgroups, self.variables = link, set(), {}
+        self.cgroup_name = f"highwater-scale-{os.getpid()}-{self.directory.name}"
 
     def start(self):
         # A node reads its limits at its start, so it must be in its cgroups by then.
-        joins = "".join(f"echo $$ > {cgroup}/cgroup.procs && " for cgroup in self.cgroups)
-        self.launcher = ["sh", "-c", joins + 'exec "$@"', "sh"]
+        self.launcher = cgroups.launcher(self.cgroups)
         super().start(**self.variables)
 
     def limit(self, controller, version_1, version_2):
-        """Puts the node into a cgroup. Each version is a file of that cgroup and its content, see cgroups(7)."""
-        name = f"highwater-scale-{os.getpid()}-{self.directory.name}"
-        is_unified = (CGROUPS / "cgroup.controllers").exists()
-        cgroup, (file, value) = (CGROUPS / name, version_2) if is_unified else (CGROUPS / controller / name, version_1)
-        cgroup.mkdir(exist_ok=True)
-        (cgroup / file).write_text(str(value))
-        self.cgroups.add(cgroup)
+        self.cgroups.add(cgroups.create(self.cgroup_name, controller, version_1, version_2))
 
     def limit_memory(self, size):
-        self.limit("memory", ("memory.limit_in_bytes", size), ("memory.max", size))
+        self.cgroups.add(cgroups.with_memory(self.cgroup_name, size))
 
     def limit_cpu(self, cores):
         quota = int(cores * CPU_PERIOD_US)

@@ -14,10 +14,12 @@ import cloud_disks
 import disks
 import distance
 import large_cluster
+import large_groups
 import overload
 from figures import as_text, table
 
 STEPS_WITHOUT_FSYNCS = "start", "start after a crash", "stop", "stop with new logs"
+GROUP_LIMITS = {"groups that did not settle": 0, "heartbeats rejected": 0}
 # Each situation takes a binary and returns figures. Beside it are the limits of those figures that are counts.
 SITUATIONS = {
     "truncation": (disks.truncation, {"KiB read for each partition": 1024, "healthy brokers fenced": 0}),
@@ -35,6 +37,8 @@ SITUATIONS = {
     "distant follower": (distance.distant_follower, {}),
     "200,000 partitions": (large_cluster.failures, {"snapshots sent for failovers": 0, "controller's peak MiB": 512}),
     "join over 10 Mbit/s": (large_cluster.slow_join, {"brokers left out": 0}),
+    "1,000 members on 1,000 partitions": (large_groups.thousand_members, GROUP_LIMITS),
+    "500 members on 5,000 partitions": (large_groups.five_thousand_partitions, GROUP_LIMITS),
     "metadata storm": (overload.metadata_storm, {"healthy brokers fenced": 0}),
     "a producer for each request": (overload.many_producers, {"brokers killed": 0}),
 }
