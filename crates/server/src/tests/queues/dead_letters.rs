@@ -146,7 +146,8 @@ async fn dead_letters_use_up_the_quota_of_whoever_rejects_their_records() {
     let group = GroupId::new(GROUP).unwrap();
     soon(api.shares.intervene(&bob, group, fixture.tp, Offset::ZERO, Intervention::Reject)).await.unwrap();
     eventually(|| fixture.end_of(dead_letters) == 1).await;
-    assert!(!api.quotas.client(&bob, "").unwrap().charge(key, 0, api.clock.now()).is_zero());
+    // The charge follows the commit, so that a failed write costs nothing.
+    eventually(|| !api.quotas.client(&bob, "").unwrap().charge(key, 0, api.clock.now()).is_zero()).await;
 }
 
 #[tokio::test]
