@@ -131,14 +131,17 @@ def test_stream_with_many_pending_requests_is_not_read(cluster):
 
 def test_full_buffer_delays_only_its_level_of_acks(cluster):
     filling = [{"partition": BLOCKED, "value": bytes(MIB // 2)}] * 6
-    records = [{"partition": FREE, "value": b"first"}, *filling, {"partition": FREE, "value": b"delayed"}]
+    records = [{"partition": FREE, "value": b"first"}, *filling]
     with blocked_topic(cluster, "buffer") as client:
         call = client.Publish.future(records_pb2.PublishRequest(topic="buffer", records=records), timeout=SOON_S)
         client.first_values("buffer", 1)
+        # The buffer admits a request whole, so it is the next one that waits.
+        delayed = client.Publish.future(publish_request("buffer", b"delayed"), timeout=SOON_S)
         client.publish("buffer", b"overtakes", acks="ACKS_LEADER")
         # With ACKS_NONE, the response does not even need the leader.
         client.publish("buffer", b"", partition=BLOCKED, acks="ACKS_NONE")
     call.result()
+    delayed.result()
     assert client.first_values("buffer", 3) == [b"first", b"overtakes", b"delayed"]
 
 
