@@ -45,7 +45,7 @@ impl GroupShard {
             }
         }
         let (mut room, mut left_out) = (idle_weight_max, 0);
-        // One group that is too large does not keep out the smaller ones behind it.
+        // A group that is too large is skipped, so that smaller groups still get samples.
         while room > 1
             && let Some((_, id)) = idle.pop()
         {

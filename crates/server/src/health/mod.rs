@@ -1,4 +1,4 @@
-//! The health of a node: the answers to its probes, and the signals from which they follow.
+//! The health of a node: the responses to its probes, and the signals from which they follow.
 //!
 //! | signal | limit | reaction | measured in |
 //! |---|---|---|---|
