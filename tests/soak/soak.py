@@ -16,7 +16,7 @@ import traceback
 from pathlib import Path
 
 from cluster import combined_nodes, disk_usage, reserve_ports, until
-from verdict import floors, levels_off
+from verdict import floors, is_compacted, levels_off
 from workloads import PAUSES_S, STEADY_TOPICS, Clients, Runner
 
 MIB = 1 << 20
@@ -31,6 +31,8 @@ VERDICT_MINUTES_MIN = 60
 # reach these limits.
 REMEMBERED_TOPICS = 10_000
 INTERNAL_TOPICS = {"offsets_topic_mib": "__consumer_offsets", "transactions_topic_mib": "__transaction_state"}
+# `BrokerConfig::internal_segment_bytes`
+INTERNAL_SEGMENT_MIB = 16
 # The figures of a node, each with the rise that does not count. The internal topics keep tombstones for a day.
 NOISE = {
     "memory_mib": 2,
@@ -129,6 +131,10 @@ def watch(nodes, runners, internal_logs, minutes, path):
     return samples
 
 
+def is_bounded(figure, values, noise):
+    return is_compacted(values, INTERNAL_SEGMENT_MIB, noise) if figure in INTERNAL_TOPICS else levels_off(values, noise)
+
+
 def report(samples, runners, judges_growth):
     """Prints the floors of each figure, and the rounds of each workload. Returns what has failed."""
     failed = []
@@ -142,7 +148,7 @@ def report(samples, runners, judges_growth):
         failed += [
             f"{figure} of node {number} grows"
             for number, values in series.items()
-            if judges_growth and not levels_off(values, noise)
+            if judges_growth and not is_bounded(figure, values, noise)
         ]
     for runner in runners:
         print(f"{runner.name:24}{runner.rounds:6} rounds, {runner.failures} failed")
