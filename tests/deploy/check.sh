@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks the files for deployment without running them: Compose file, systemd unit, Prometheus and Grafana. Each is
-# checked by a linter and by the rules in manifests.py. Needs Python with venv, and apt-get if a tool is missing.
+# Checks the files for deployment: Compose file, systemd unit, Prometheus and Grafana. Each is checked by a linter and by
+# the rules in manifests.py, and only the unit is also run. Needs Python with venv, and apt-get if a tool is missing.
 #   tests/deploy/check.sh target/release/highwater
 set -euo pipefail
 binary=$(realpath "$1")
@@ -64,3 +64,4 @@ tail -n 1 "$work/security"
 systemd-sysusers --root="$root" "$PWD/deploy/systemd/highwater.sysusers"
 grep -q '^highwater:' "$root/etc/passwd" || fail "highwater.sysusers does not create the user highwater"
 "$root/usr/bin/highwater" config check --config deploy/systemd/highwater.toml
+tests/deploy/systemd.sh "$binary"
