@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::{ClusterLink, LinkContext, LinkMetrics};
+use super::{ClusterLink, LinkContext, LinkMetrics, LinkStatus};
 use crate::caller::Caller;
 
 pub(super) type Client = ControllerClient<Channel>;
@@ -33,6 +33,9 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 /// Timeout for a node to report whether it is running.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which a call still waits for a controller after another one has become active. A controller that has handed
+/// over in order responds within it.
+const REPLACED_GRACE: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) fn client(channel: Channel) -> Client {
@@ -71,10 +74,22 @@ impl LinkContext {
                     }
                 }
             };
+            let replaced = async {
+                let is_other = |status: &LinkStatus| status.active.as_ref().is_some_and(|now| *now != active);
+                drop(self.status.subscribe().wait_for(is_other).await);
+                tokio::time::sleep(REPLACED_GRACE).await;
+            };
             let result = tokio::select! {
                 biased;
                 () = self.cancel.cancelled() => return Err(shutting_down()),
                 result = tokio::time::timeout_at(deadline, ask(client(self.peers.channel(&active)))) => result,
+                () = replaced => {
+                    let message = format!(
+                        "the controller at {active} has not responded, and another one is active now; the request may \
+                         or may not have taken effect"
+                    );
+                    return Err(RequestError::new(ErrorCode::RequestTimedOut, message));
+                }
             };
             let error = match result {
                 Ok(Ok(response)) => return Ok(response.into_inner()),

@@ -553,3 +553,16 @@ async fn watchers_are_sent_to_other_brokers_once_there_has_been_no_controller_fo
     assert_eq!(code(&ended), ErrorCode::ControllerNotAvailable);
     assert!(within(updates.next()).await.is_none(), "it is over");
 }
+
+#[tokio::test]
+async fn a_command_to_a_paused_controller_ends_soon_after_another_one_is_active() {
+    let (fake, link) = unfenced(2).await;
+    fake.mute.send_replace(Some(0));
+    let command = NodeCommand::ConfirmMetadata { broker: link.broker(), broker_epoch: link.broker_epoch() };
+    let mut sent = Box::pin(link.execute(command.clone()));
+    assert!(futures::poll!(&mut sent).is_pending());
+    fake.set_active(Some(1));
+    let error = sent.await.unwrap_err();
+    assert!(error.code == ErrorCode::RequestTimedOut && error.message.contains("another one is active"), "{error}");
+    within(link.execute(command)).await.unwrap();
+}
