@@ -111,7 +111,7 @@ fn add_controller(sim: &mut turmoil::Sim<'_>, world: &World, id: u64) -> Node {
             ..plain.settings
         };
         // A low value, so that most nodes get the metadata in several pieces when they start.
-        let config = ControllerConfig { settings, delta_bytes_max: 2_000 };
+        let config = ControllerConfig { settings, delta_bytes_max: 2_000, ..ControllerConfig::default() };
         let world = world.clone();
         let store = Arc::clone(&store);
         let switch = switch.clone();

@@ -24,7 +24,7 @@ use highwater_security::{
     Acl, AclIndex, Authorizer, CLUSTER_NAME, ClientIdentity, Operation, Principal, Relay, ResourceType,
 };
 use highwater_types::mutation::{self, Mutation};
-use highwater_types::{ErrorCode, MetadataVersion, PUBLISHER_PREFIX, RequestError, TEXT_ID_BYTES_MAX};
+use highwater_types::{ErrorCode, MetadataVersion, PUBLISHER_PREFIX, PersistentSet, RequestError, TEXT_ID_BYTES_MAX};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -36,6 +36,9 @@ use crate::client_errors::RecentClientErrors;
 pub use self::suggestion::allowing_command;
 pub use self::topic_permissions::TopicPermissions;
 pub use crate::caller::Caller;
+
+/// The most ACLs that are added to an index before it is built again as a whole.
+const ADDED_ACLS_MAX: usize = 512;
 
 /// The reason for which a caller is denied.
 struct Rejection {
@@ -67,12 +70,25 @@ pub struct AccessControl {
 struct Rules {
     access: Arc<Access>,
     index: Arc<AclIndex>,
+    /// The ACLs with which the index was last built as a whole.
+    base: PersistentSet<Acl>,
 }
 
 impl Rules {
     /// Returns whether these are the rules of `access`, and not of older or newer metadata.
     fn are_of(&self, access: &Arc<Access>) -> bool {
         Arc::ptr_eq(&self.access, access) || mutation::is_on(Mutation::StaleDecisions)
+    }
+
+    /// Returns the rules of `access`, if it has the ACLs of these rules' base and at most a few more.
+    fn extended_to(self, access: &Arc<Access>) -> Option<Self> {
+        if self.access.acls == access.acls {
+            return Some(Self { access: Arc::clone(access), ..self });
+        }
+        let changes = access.acls.changes_since(&self.base).take(ADDED_ACLS_MAX + 1);
+        let added: Option<Vec<&Acl>> = changes.map(|(acl, is_added)| is_added.then_some(acl)).collect();
+        let index = Arc::new(self.index.with_added(added.filter(|added| added.len() <= ADDED_ACLS_MAX)?));
+        Some(Self { access: Arc::clone(access), index, ..self })
     }
 }
 
@@ -205,9 +221,14 @@ impl AccessControl {
 
     /// Prepares the ACLs of `access`, and keeps them for the next decisions.
     fn prepare(&self, access: Arc<Access>) -> Arc<AclIndex> {
-        let index = AclIndex::new(&access.acls, self.super_users.iter().cloned(), self.allow_everyone_if_no_acl);
-        let index = Arc::new(index);
-        *self.rules.write() = Some(Rules { access, index: Arc::clone(&index) });
+        let last = self.rules.read().clone();
+        let rules = last.and_then(|last| last.extended_to(&access)).unwrap_or_else(|| {
+            let super_users = self.super_users.iter().cloned();
+            let index = Arc::new(AclIndex::new(access.acls.iter(), super_users, self.allow_everyone_if_no_acl));
+            Rules { index, base: access.acls.clone(), access }
+        });
+        let index = Arc::clone(&rules.index);
+        *self.rules.write() = Some(rules);
         index
     }
 

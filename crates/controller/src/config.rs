@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_settings::{ControllerSettings, DEFAULT_REPLICATION_FACTOR};
+use highwater_settings::{ControllerMemory, ControllerSettings, DEFAULT_REPLICATION_FACTOR};
 use highwater_types::HostPort;
 
 use crate::error::StartError;
@@ -15,6 +15,7 @@ pub struct ControllerConfig {
     pub settings: ControllerSettings,
     /// The most bytes of metadata in one message to a broker.
     pub delta_bytes_max: usize,
+    pub memory: ControllerMemory,
 }
 
 impl Default for ControllerConfig {
@@ -26,7 +27,7 @@ impl Default for ControllerConfig {
             ..ControllerSettings::default()
         };
         // A broker takes a long wait for one message for silence. This size takes a second at 130 kbit/s.
-        Self { settings, delta_bytes_max: 16 << 10 }
+        Self { settings, delta_bytes_max: 16 << 10, memory: ControllerMemory::UNLIMITED }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Starts and stops a controller.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
+use tower::util::MapRequestLayer;
 
 use crate::active::{ActiveLoop, Proposals, Role, SelfCheck};
 use crate::config::ControllerConfig;
@@ -34,7 +35,7 @@ use crate::raft::node::RaftNode;
 use crate::raft::service::RaftCalls;
 use crate::raft::{AppliedState, RAFT_MESSAGE_BYTES_MAX, Raft};
 use crate::scrape::ControllerScrape;
-use crate::services::{AppliedVersions, Clocks, ControllerCalls, MetadataRedirect};
+use crate::services::{AppliedVersions, Clocks, ControllerCalls, MetadataRedirect, RequestMemory};
 use crate::store::{MetaStore, SledStore};
 
 /// The most calls that the callers have cancelled and this process has not seen yet. See where it is used.
@@ -134,7 +135,9 @@ impl Controller {
             clocks: clocks.clone(),
             peers: Arc::clone(&node.peers),
         };
-        let server = tokio::spawn(serve(listener, node.calls().await, calls, stopping.clone()));
+        let command_bytes = Arc::default();
+        let server =
+            tokio::spawn(serve(listener, node.calls().await, calls, Arc::clone(&command_bytes), stopping.clone()));
         let active = ActiveLoop {
             me,
             config: Arc::clone(&node.config),
@@ -170,6 +173,7 @@ impl Controller {
             applied,
             eligibility,
             divergence,
+            command_bytes,
             role: role_seen,
             stop,
             active: Some(tokio::spawn(active.run())),
@@ -192,11 +196,13 @@ async fn serve(
     listener: Box<dyn Listener>,
     raft: RaftCalls,
     controller: ControllerCalls,
+    used: Arc<AtomicUsize>,
     mut stopping: watch::Receiver<bool>,
 ) {
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<ControllerServer<ControllerCalls>>().await;
     let raft = RaftServer::new(raft).max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX);
+    let memory = RequestMemory { config: Arc::clone(&controller.config), applied: controller.applied.clone(), used };
     let redirect = MetadataRedirect { me: controller.me, applied: controller.applied.clone() };
     let connections = grpc_connections(listener, {
         let redirect = redirect.clone();
@@ -206,6 +212,7 @@ async fn serve(
         .max_decoding_message_size(MESSAGE_SIZE_MAX)
         .max_encoding_message_size(MESSAGE_SIZE_MAX);
     let served = Server::builder()
+        .layer(MapRequestLayer::new(move |request| memory.limit(request)))
         .layer(InterceptorLayer::new(note_caller))
         .http2_keepalive_interval(Some(Duration::from_secs(3)))
         .http2_keepalive_timeout(Some(Duration::from_secs(3)))
@@ -237,6 +244,8 @@ pub struct ControllerHandle {
     applied: AppliedState,
     eligibility: VoterEligibility,
     divergence: Arc<Divergence>,
+    /// The use of the budget for commands.
+    command_bytes: Arc<AtomicUsize>,
     role: watch::Receiver<Role>,
     stop: watch::Sender<bool>,
     active: Option<JoinHandle<()>>,
@@ -294,7 +303,9 @@ impl ControllerHandle {
             Ok(metrics) => metrics.running_state.as_ref().err().map_or(stopped, ToString::to_string),
             Err(_) => stopped,
         };
-        self.divergence.stop_reason().unwrap_or(reason)
+        // openraft keeps the store's error only as text, after the operation and the name of a Rust type.
+        let of_store = reason.find("the metadata store ").unwrap_or_default();
+        self.divergence.stop_reason().unwrap_or_else(|| reason[of_store..].to_owned())
     }
 
     /// Returns where this controller's Raft log stands, for tests and diagnosis.
@@ -311,7 +322,12 @@ impl ControllerHandle {
 
     /// Returns access to the controller's metrics.
     pub fn scrape(&self) -> ControllerScrape {
-        ControllerScrape { raft: self.raft.metrics(), role: self.role.clone(), applied: self.applied.clone() }
+        ControllerScrape {
+            raft: self.raft.metrics(),
+            role: self.role.clone(),
+            applied: self.applied.clone(),
+            command_bytes: Arc::clone(&self.command_bytes),
+        }
     }
 
     /// Returns access to the controller's progress in catching up.

@@ -87,7 +87,7 @@ async fn a_controller_whose_disk_fails_stops_with_a_reason() {
     let error = create(handle.port(), "after").await.unwrap_err();
     assert!(error.outcome_unknown, "{error:?}");
     let reason = tokio::time::timeout(DEADLINE, handle.failed()).await.expect("in time");
-    assert!(reason.contains("simulated I/O error"), "{reason}");
+    assert!(reason.starts_with("the metadata store failed") && reason.ends_with("simulated I/O error"), "{reason}");
     assert!(!handle.is_active());
     let rejected = eventually("a clear rejection", || async { create(handle.port(), "again").await.err() }).await;
     assert_eq!(rejected.code(), v1::ErrorCode::ControllerNotAvailable);

@@ -1,16 +1,15 @@
 //! The coordinators' view of the cluster's topics.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use highwater_security::{AclIndex, ClientIdentity, Operation, ResourceType};
-use highwater_types::{FeatureLevel, TopicId, TopicName};
+use highwater_types::{FeatureLevel, PersistentMap, TopicId, TopicName};
 
 /// All topics that groups can subscribe to, at one metadata version. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Topics {
-    by_id: Arc<BTreeMap<TopicId, TopicInfo>>,
-    by_name: Arc<BTreeMap<TopicName, TopicId>>,
+    by_id: PersistentMap<TopicId, Arc<TopicInfo>>,
+    by_name: PersistentMap<TopicName, TopicId>,
     /// `None`: there is no access control.
     acls: Option<Arc<AclIndex>>,
     feature_level: FeatureLevel,
@@ -42,9 +41,23 @@ impl TopicInfo {
 
 impl Topics {
     pub fn new(topics: impl IntoIterator<Item = (TopicId, TopicInfo)>) -> Self {
-        let by_id: BTreeMap<_, _> = topics.into_iter().collect();
-        let by_name = by_id.iter().map(|(id, topic)| (topic.name.clone(), *id)).collect();
-        Self { by_id: Arc::new(by_id), by_name: Arc::new(by_name), acls: None, feature_level: FeatureLevel::INITIAL }
+        let mut this = Self { feature_level: FeatureLevel::INITIAL, ..Self::default() };
+        topics.into_iter().for_each(|(id, topic)| this.set(id, Some(topic)));
+        this
+    }
+
+    /// Adds or replaces a topic. `None` removes it.
+    pub fn set(&mut self, id: TopicId, topic: Option<TopicInfo>) {
+        // A later topic may have taken the name already.
+        if let Some(old) = self.by_id.remove(&id)
+            && self.by_name.get(&old.name) == Some(&id)
+        {
+            self.by_name.remove(&old.name);
+        }
+        if let Some(topic) = topic {
+            self.by_name.insert(topic.name.clone(), id);
+            self.by_id.insert(id, Arc::new(topic));
+        }
     }
 
     /// Sets the ACLs that decide who may see which topic. `None`: everybody may see all topics.
@@ -70,7 +83,7 @@ impl Topics {
     }
 
     pub fn get(&self, id: TopicId) -> Option<&TopicInfo> {
-        self.by_id.get(&id)
+        self.by_id.get(&id).map(Arc::as_ref)
     }
 
     /// Returns the id of the topic with this name.
@@ -80,6 +93,6 @@ impl Topics {
 
     /// Returns all topics in the order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = (TopicId, &TopicInfo)> {
-        self.by_id.iter().map(|(id, topic)| (*id, topic))
+        self.by_id.iter().map(|(id, topic)| (*id, &**topic))
     }
 }

@@ -1,11 +1,13 @@
 //! What the active controller does per command, and everybody per record, in a cluster of 10,000 partitions.
 #![allow(clippy::unwrap_used)]
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
 use highwater_metadata::*;
+use highwater_security::*;
 use highwater_types::*;
 
 /// Decides a command. The records have a time, so replaying them notes events.
@@ -29,7 +31,7 @@ fn cluster() -> ClusterImage {
             client_endpoint: HostPort::new("broker", 9092),
             internal_endpoint: HostPort::new("broker", 9092),
             listeners: Vec::new(),
-            partitions_max: None,
+            partitions_max: Some(1_000_000),
             feature_level: highwater_types::FeatureLevel::SUPPORTED,
             rack: Some(format!("rack-{}", id % 3)),
             clean_shutdown: false,
@@ -42,16 +44,13 @@ fn cluster() -> ClusterImage {
         let broker_epoch = image.broker(BrokerId::new(id)).unwrap().broker_epoch;
         apply(&mut image, &NodeCommand::UnfenceBroker { broker: BrokerId::new(id), broker_epoch });
     }
-    for topic in 0..100 {
-        apply(&mut image, &create(format!("topic-{topic}")));
-    }
     image
 }
 
-fn create(name: String) -> AdminCommand {
+fn create(name: String, partitions: u32) -> AdminCommand {
     AdminCommand::CreateTopic {
         name,
-        partitions: 100,
+        partitions,
         replication_factor: 3,
         configs: BTreeMap::new(),
         assignments: Vec::new(),
@@ -76,12 +75,13 @@ fn shrink(image: &ClusterImage) -> NodeCommand {
 }
 
 fn benches(c: &mut Criterion) {
-    let image = cluster();
+    let mut image = cluster();
+    (0..100).for_each(|topic| apply(&mut image, &create(format!("topic-{topic}"), 100)));
     let broker = BrokerId::new(1);
     let fence =
         NodeCommand::FenceBroker { broker, broker_epoch: image.broker(broker).unwrap().broker_epoch, reason: None };
     let isr = shrink(&image);
-    let new_topic = create("new".to_owned());
+    let new_topic = create("new".to_owned(), 100);
     let records = decide_now(&image, &fence);
     let one = decide_now(&image, &isr);
     let json: Vec<_> = records.iter().map(Record::to_json).collect();
@@ -110,5 +110,55 @@ fn benches(c: &mut Criterion) {
     c.bench_function("encode a snapshot of 10,000 partitions", |b| b.iter(|| image.to_json()));
 }
 
-criterion_group!(metadata, benches);
+fn add_topic(name: String) -> Command {
+    Command::OfUser { user: Principal::user("alice"), command: create(name, 1) }
+}
+
+fn add_acl(name: String) -> Command {
+    let acl = Acl {
+        resource_type: ResourceType::Topic,
+        principal: Principal::user(&name),
+        name,
+        pattern_type: PatternType::Literal,
+        host: "*".to_owned(),
+        operation: Operation::Read,
+        permission: Permission::Allow,
+    };
+    AdminCommand::CreateAcls { acls: vec![acl] }.into()
+}
+
+fn add_user(user: String) -> Command {
+    let (salt, stored_key, server_key) = (vec![0; 16], vec![0; 32], vec![0; 32]);
+    let credential = Some(ScramCredential { salt, iterations: 4096, stored_key, server_key });
+    let changes = vec![CredentialChange { user, mechanism: ScramMechanism::Sha256, credential }];
+    AdminCommand::AlterCredentials { changes }.into()
+}
+
+/// One more item among some, and among ten times as many: the decision, the next image, and its differences.
+fn growth(c: &mut Criterion) {
+    let kinds = [("topic", 1000, add_topic as fn(_) -> _), ("ACL", 9900, add_acl), ("user", 9900, add_user)];
+    // The names arrive in no order.
+    let name = |number: u64| format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    for (kind, some, add) in kinds {
+        for count in [some, 10 * some] {
+            let image = LazyCell::new(|| {
+                let mut image = cluster();
+                (0..count).for_each(|number| apply(&mut image, &add(name(number))));
+                image
+            });
+            let mut number = count;
+            c.bench_function(&format!("one more {kind} among {count}"), |b| {
+                let image = &*image;
+                b.iter(|| {
+                    number += 1;
+                    let mut next = image.clone();
+                    apply(&mut next, &add(name(number)));
+                    Changes::between(image, &next)
+                });
+            });
+        }
+    }
+}
+
+criterion_group!(metadata, benches, growth);
 criterion_main!(metadata);

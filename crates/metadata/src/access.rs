@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use highwater_security::{
     Acl, Permission, Principal, SCRAM_ITERATIONS_DEFAULT, SCRAM_SALT_BYTES, ScramCredential, ScramMechanism,
 };
+use highwater_types::{PersistentMap, PersistentSet};
 use serde::{Deserialize, Serialize};
 
 use crate::command::CredentialChange;
@@ -17,11 +18,11 @@ pub(crate) const USERS_MAX: usize = 100_000;
 /// The users and ACLs of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Access {
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub acls: BTreeSet<Acl>,
+    #[serde(default, skip_serializing_if = "PersistentSet::is_empty")]
+    pub acls: PersistentSet<Acl>,
     /// The credentials of each user, by user name. No user is without a credential.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub credentials: BTreeMap<String, BTreeMap<ScramMechanism, ScramCredential>>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub credentials: PersistentMap<String, BTreeMap<ScramMechanism, ScramCredential>>,
     /// A random number that only the nodes of the cluster know. The responses to unknown users follow from it, so
     /// that all brokers give the same ones. `None` until there is a user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,6 +71,9 @@ impl Access {
         for change in changes.iter().filter(|change| change.credential.is_some()) {
             deleted.remove(&change.user);
         }
+        if deleted.is_empty() {
+            return Vec::new();
+        }
         let principals: BTreeSet<Principal> = deleted.into_iter().map(|user| Principal::user(user)).collect();
         let (mut gone, kept): (Vec<&Acl>, Vec<&Acl>) = self
             .acls
@@ -92,7 +96,7 @@ impl Access {
     }
 
     pub(crate) fn set_credential(&mut self, user: &str, mechanism: ScramMechanism, credential: ScramCredential) {
-        self.credentials.entry(user.to_owned()).or_default().insert(mechanism, credential);
+        self.credentials.get_or_insert_default(user.to_owned()).insert(mechanism, credential);
     }
 
     pub(crate) fn remove_credential(&mut self, user: &str, mechanism: ScramMechanism) {

@@ -79,7 +79,8 @@ impl Catalog {
         let topics = image.topics.values().filter(|topic| !is_internal_topic(topic.name.as_str()));
         let mut topics: Vec<_> = topics.map(|topic| CatalogTopic::new(image, topic)).collect();
         topics.sort_by(|one, other| one.name.cmp(&other.name));
-        let mut users = image.access.credentials.clone();
+        let users = image.access.credentials.iter();
+        let mut users: BTreeMap<_, _> = users.map(|(user, credentials)| (user.clone(), credentials.clone())).collect();
         if !with_credentials {
             users.values_mut().for_each(BTreeMap::clear);
         }
@@ -88,7 +89,7 @@ impl Catalog {
             interval_ms,
             registration: None,
             topics,
-            acls: image.access.acls.clone(),
+            acls: image.access.acls.iter().cloned().collect(),
             users,
             quotas: ClientQuotas::clone(&image.quotas),
             group_configs: GroupConfigs::clone(&image.group_configs),

@@ -1,7 +1,6 @@
 //! The differences between two images, so that nodes look only at what has changed.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use highwater_types::{BrokerId, TopicId};
 
@@ -87,12 +86,7 @@ impl Changes {
             cluster_id: old.cluster_id != new.cluster_id,
             ..Self::default()
         };
-        for (id, topic) in &new.topics {
-            if !old.topics.get(id).is_some_and(|before| Arc::ptr_eq(before, topic) || before == topic) {
-                changes.topics.insert(*id);
-            }
-        }
-        changes.topics.extend(old.topics.keys().filter(|id| !new.topics.contains_key(id)));
+        changes.topics.extend(new.topics.changes_since(&old.topics).map(|(id, ..)| *id));
         for (id, broker) in &new.brokers {
             if old.brokers.get(id) != Some(broker) {
                 changes.brokers.insert(*id);

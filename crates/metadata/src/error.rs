@@ -113,6 +113,8 @@ pub enum CommandError {
     InvalidAssignment { message: String },
     #[error("{message}")]
     InvalidRequest { message: String },
+    #[error("{message}")]
+    MetadataFull { message: String },
     #[error("the command was rejected because of a bug, and has changed nothing: in {partition}, {why}")]
     BrokenInvariant { partition: TopicPartition, why: String },
 
@@ -162,6 +164,7 @@ impl CommandError {
             Self::UnknownBroker { .. } => ErrorCode::UnknownBroker,
             Self::StaleBrokerEpoch { .. } | Self::BrokerRemoved { .. } => ErrorCode::StaleBrokerEpoch,
             Self::BrokenInvariant { .. } => ErrorCode::Internal,
+            Self::MetadataFull { .. } => ErrorCode::PolicyViolation,
             Self::NoProducerIds => ErrorCode::Unsupported,
             Self::ShuttingDown { .. } => ErrorCode::BrokerShuttingDown,
             Self::UnknownTopic { .. } => ErrorCode::UnknownTopic,

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use highwater_security::Principal;
 use highwater_types::{
     BrokerEpoch, BrokerId, ControllerId, CopyOnWrite, FeatureLevel, GroupId, HostPort, IncarnationId, LeaderEpoch,
-    MetadataVersion, PartitionId, ProducerId, TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition,
+    MetadataVersion, PartitionId, PersistentMap, ProducerId, TimestampMs, TopicConfig, TopicId, TopicName,
+    TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -23,8 +24,10 @@ use crate::history::MetadataTerm;
 use crate::mirror::{MIRROR_COMPACTION_LAG_MS, Mirror, TopicMirror};
 use crate::partition_state::PartitionState;
 use crate::quotas::ClientQuotas;
+use crate::size::EstimatedBytes;
 use crate::throttles::MoveThrottles;
 use crate::tier::Tiers;
+use crate::topic_map::TopicMap;
 
 /// The name of the listener that every broker has.
 pub const DEFAULT_LISTENER: &str = "DEFAULT";
@@ -217,10 +220,11 @@ impl TopicState {
         }
     }
 
-    /// Returns the partitions that count for `user`.
-    pub(crate) fn created_by(&self, user: &Principal) -> impl Iterator<Item = &[CopyOnWrite<PartitionState>]> {
-        let own = self.creators.iter().filter(move |created| created.user == *user);
-        own.filter_map(|created| self.partitions.get(created.partitions.clone()))
+    /// Returns the user for whom the partition with this number counts.
+    pub(crate) fn creator_of(&self, partition: usize) -> Option<&Principal> {
+        let created =
+            self.creators.get(self.creators.partition_point(|created| created.partitions.end <= partition))?;
+        created.partitions.contains(&partition).then_some(&created.user)
     }
 
     /// Returns the effective configuration. An override that this version of the program does not know is ignored.
@@ -258,7 +262,7 @@ impl TopicState {
     }
 }
 
-/// The metadata of the whole cluster. Cloning it is cheap, because topics are shared until they change.
+/// The metadata of the whole cluster. A clone shares topics, users and ACLs, whatever their number.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClusterImage {
     /// The level that a node must support to use this metadata. It only grows.
@@ -269,7 +273,7 @@ pub struct ClusterImage {
     pub next_broker_epoch: BrokerEpochCounter,
     pub next_producer_id: ProducerIdCounter,
     pub brokers: BTreeMap<BrokerId, BrokerState>,
-    pub topics: BTreeMap<TopicId, Arc<TopicState>>,
+    pub topics: TopicMap,
     pub controllers: BTreeMap<ControllerId, ControllerState>,
     /// The newest terms of active controllers, oldest first (see [`crate::MetadataHistory`]).
     pub terms: Vec<MetadataTerm>,
@@ -321,7 +325,9 @@ pub struct ClusterImage {
     pub events: Arc<VecDeque<Event>>,
     /// The ids of `topics` by name. A snapshot omits them, so parse it with [`Self::from_json`].
     #[serde(skip)]
-    pub(crate) names: BTreeMap<TopicName, TopicId>,
+    pub(crate) names: PersistentMap<TopicName, TopicId>,
+    #[serde(skip)]
+    pub(crate) estimated_bytes: EstimatedBytes,
 }
 
 /// The broker epoch for the next registration.

@@ -55,9 +55,11 @@ mod record;
 mod refetch;
 mod replica_condition;
 mod shared_objects;
+mod size;
 mod snapshot;
 mod throttles;
 mod tier;
+mod topic_map;
 mod traffic;
 
 pub use access::{ACLS_MAX, Access};
@@ -109,4 +111,5 @@ pub use tier::{
     DeletedObjects, NewestObject, Purge, TierCommit, TierObject, TierScrub, TierState, Tiers, TopicTiers,
     UnreadableObjects,
 };
+pub use topic_map::TopicMap;
 pub use traffic::{BrokerTraffic, ClusterTraffic};

@@ -340,12 +340,11 @@ impl ClusterImage {
     /// them, so their fences stay, and are not reported as late ones.
     pub(crate) fn stop_mirrored_topics(&mut self) {
         let why = "the cluster's metadata was restored from an older copy, so clients may have written to the topic";
-        for topic in self.topics.values_mut() {
-            if let Some(mirror) = topic.unpromoted_mirror() {
-                let state = MirrorState::Stopped { why: why.to_owned() };
-                let stopped = TopicMirror { state, has_fence: false, cut_over_failure: None, ..mirror.clone() };
-                Arc::make_mut(topic).mirror = Some(Arc::new(stopped));
-            }
+        for id in Vec::from_iter(self.topics.keys().copied()) {
+            let Some(mirror) = self.topics[&id].unpromoted_mirror() else { continue };
+            let state = MirrorState::Stopped { why: why.to_owned() };
+            let stopped = TopicMirror { state, has_fence: false, cut_over_failure: None, ..mirror.clone() };
+            self.topics.settings_mut(id).expect("the topic exists").mirror = Some(Arc::new(stopped));
         }
     }
 }

@@ -321,6 +321,11 @@ impl PartitionState {
     pub fn is_offline(&self) -> bool {
         self.leader().is_none()
     }
+
+    /// Returns whether no broker serves the partition: it has no leader, or its leader can't open its log.
+    pub fn is_unavailable(&self) -> bool {
+        self.leader().is_none_or(|leader| self.is_unopened(leader))
+    }
 }
 
 /// The result of an unclean election: the chosen replica, and what was discarded (T19).

@@ -259,7 +259,7 @@ impl ClusterImage {
     /// Applies one record, notes its events, and increases the version by one.
     pub fn replay(&mut self, record: &Record) -> Result<(), ReplayError> {
         let version = self.version;
-        let events = derive_events(self, record);
+        let (events, growth) = (derive_events(self, record), self.growth_by(record));
         match record {
             Record::ClusterCreated { cluster_id } => self.cluster_id.clone_from(cluster_id),
             Record::BrokerRegistered { broker } => {
@@ -300,7 +300,7 @@ impl ClusterImage {
                     return Err(ReplayError::TopicExists { version, topic: topic.id });
                 }
                 self.names.insert(topic.name.clone(), topic.id);
-                self.topics.insert(topic.id, Arc::new(topic.clone()));
+                self.topics.add_topic(topic.clone());
             }
             Record::TopicDeleted { topic, .. } => self.remove_topic(*topic)?,
             Record::ClusterConfigured { configs } => self.cluster_configs.clone_from(configs),
@@ -312,16 +312,10 @@ impl ClusterImage {
                 state.was_compacted |= compacted && !state.config().cleanup_policy.compacts();
             }
             Record::PartitionsAdded { topic, partitions, creator } => {
-                self.topic_mut(*topic)?.add_partitions(partitions, creator.as_ref());
+                let added = self.topics.add_partitions(*topic, partitions, creator.as_ref());
+                added.ok_or(ReplayError::UnknownTopic { version, topic: *topic })?;
             }
-            Record::PartitionChanged { partition, state } => {
-                let level = self.feature_level;
-                let topic = self.topic_mut(partition.topic)?;
-                let slot = topic.partitions.get_mut(partition.partition.get() as usize);
-                let slot = slot.ok_or(ReplayError::UnknownPartition { version, partition: *partition })?;
-                topic.replication_origin = topic.replication_origin.after_change(slot, state, level);
-                *slot = state.clone().into();
-            }
+            Record::PartitionChanged { partition, state } => self.set_partition(*partition, state)?,
             Record::ProducerIdsAllocated { next } => {
                 self.next_producer_id = ProducerIdCounter(self.next_producer_id.0.max(*next));
             }
@@ -341,10 +335,13 @@ impl ClusterImage {
                 self.next_broker_epoch = BrokerEpochCounter(self.next_broker_epoch.0.max(*next_broker_epoch));
                 self.next_producer_id = ProducerIdCounter(self.next_producer_id.0.max(*next_producer_id));
             }
-            Record::AclsCreated { acls } => Arc::make_mut(&mut self.access).acls.extend(acls.iter().cloned()),
+            Record::AclsCreated { acls } => {
+                let access = Arc::make_mut(&mut self.access);
+                acls.iter().for_each(|acl| access.acls.insert(acl.clone()));
+            }
             Record::AclsDeleted { acls } => {
                 let access = Arc::make_mut(&mut self.access);
-                acls.iter().for_each(|acl| _ = access.acls.remove(acl));
+                acls.iter().for_each(|acl| access.acls.remove(acl));
             }
             Record::LoginSecretChosen { secret } => Arc::make_mut(&mut self.access).login_secret = Some(*secret),
             Record::CredentialChanged(CredentialChange { user, mechanism, credential }) => {
@@ -381,6 +378,7 @@ impl ClusterImage {
             }
         }
         self.note_events(events);
+        self.estimated_bytes.0 = self.estimated_bytes.0.saturating_add_signed(growth);
         self.version = version.plus(1);
         Ok(())
     }
@@ -401,7 +399,7 @@ impl ClusterImage {
 
     fn remove_topic(&mut self, topic: TopicId) -> Result<(), ReplayError> {
         let version = self.version;
-        let removed = self.topics.remove(&topic).ok_or(ReplayError::UnknownTopic { version, topic })?;
+        let removed = self.topics.remove_topic(topic).ok_or(ReplayError::UnknownTopic { version, topic })?;
         self.names.remove(&removed.name);
         self.tiers.topics.remove(&topic);
         self.backups.origins.remove(&topic);
@@ -417,6 +415,15 @@ impl ClusterImage {
         if names.len() > DELETED_NAMES_MAX {
             names.pop_front();
         }
+        Ok(())
+    }
+
+    fn set_partition(&mut self, partition: TopicPartition, state: &PartitionState) -> Result<(), ReplayError> {
+        let (version, level) = (self.version, self.feature_level);
+        let topic = self.topic_mut(partition.topic)?;
+        let old = topic.partition(partition.partition).ok_or(ReplayError::UnknownPartition { version, partition })?;
+        topic.replication_origin = topic.replication_origin.after_change(old, state, level);
+        self.topics.set_partition(partition, state);
         Ok(())
     }
 
@@ -448,6 +455,6 @@ impl ClusterImage {
 
     fn topic_mut(&mut self, topic: TopicId) -> Result<&mut TopicState, ReplayError> {
         let version = self.version;
-        self.topics.get_mut(&topic).map(Arc::make_mut).ok_or(ReplayError::UnknownTopic { version, topic })
+        self.topics.settings_mut(topic).ok_or(ReplayError::UnknownTopic { version, topic })
     }
 }

@@ -38,6 +38,7 @@ impl ClusterImage {
         // A node that replays the log from its start begins at the initial level, and must get the same image.
         image.feature_level = image.feature_level.max(FeatureLevel::INITIAL);
         image.names = image.topics.values().map(|topic| (topic.name.clone(), topic.id)).collect();
+        image.estimated_bytes.0 = image.estimate_bytes();
         Ok(image)
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use highwater_types::{
-    BrokerId, LeaderEpoch, MetadataVersion, Offset, PartitionId, TimestampMs, TopicId, TopicPartition,
+    BrokerId, LeaderEpoch, MetadataVersion, Offset, PartitionId, PersistentMap, TimestampMs, TopicId, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ use crate::{BorrowedObjects, ClusterImage};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Tiers {
     /// An entry for each topic with `remote.storage.enable=true`.
-    pub topics: BTreeMap<TopicId, Arc<TopicTiers>>,
+    pub topics: PersistentMap<TopicId, Arc<TopicTiers>>,
     /// The topics whose objects are to be deleted.
     pub purges: BTreeMap<TopicId, Purge>,
 }
@@ -195,11 +195,7 @@ impl Tiers {
 
     /// Returns the topics whose tiers differ from those in `before`.
     pub fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = TopicId> + 'a {
-        self.topics
-            .keys()
-            .chain(before.topics.keys())
-            .copied()
-            .filter(|id| before.topics.get(id) != self.topics.get(id))
+        self.topics.changes_since(&before.topics).map(|(id, ..)| *id)
     }
 }
 

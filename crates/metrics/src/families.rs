@@ -426,7 +426,7 @@ families! {
     CLUSTER_PARTITIONS: Gauge "highwater_cluster_partitions" [] in "partitions"
         "Partitions, as this controller knows them.";
     CLUSTER_OFFLINE: Gauge "highwater_cluster_partitions_offline" [] in "partitions"
-        "Partitions without a leader, as this controller knows them.",
+        "Partitions without a leader, or whose leader can't open its log, as this controller knows them.",
         alert: "Above 0 for 30 s: **page**. They can be neither written nor read.";
     CLUSTER_UNDER_REPLICATED: Gauge "highwater_cluster_partitions_under_replicated" [] in "partitions"
         "Partitions with fewer in-sync replicas than replicas, as this controller knows them.",
@@ -446,10 +446,10 @@ families! {
     PROCESS_MEMORY: Gauge "process_resident_memory_bytes" [] in "bytes" "Resident memory.",
         alert: "Close to the memory limit of the container.";
     MEMORY_BUDGET: Gauge "highwater_memory_budget_bytes" ["budget"] in "bytes"
-        "The most memory that a budget of the broker can take.",
-        meaning: "The most memory that a [budget](../guides/sizing.md#memory) of the broker can take.";
+        "The most memory that a budget of the node can take.",
+        meaning: "The most memory that a [budget](../guides/sizing.md#memory) of the node can take.";
     MEMORY_USED: Gauge "highwater_memory_used_bytes" ["budget"] in "bytes"
-        "The memory that counts against a budget now. The budgets follower_reads and compaction have no sample.",
+        "The memory that counts against a budget now.",
         alert: "`groups` or `transactions` above half of `highwater_memory_budget_bytes`: delete unused groups, or add \
             memory. The other budgets fill under load, and their clients wait.";
     PROCESS_FDS: Gauge "process_open_fds" [] "Open file descriptors.",

@@ -1,6 +1,7 @@
 //! The ACLs of a cluster, arranged so that one question costs a few hash look-ups.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use core::net::IpAddr;
 use foldhash::fast::FixedState;
@@ -8,7 +9,8 @@ use foldhash::fast::FixedState;
 use crate::acl::WILDCARD;
 use crate::{Acl, Operation, PatternType, Permission, Principal, ResourceType};
 
-/// Decides whether a principal may do something. It is built from all ACLs, and built again when one of them changes.
+/// Decides whether a principal may do something. It is built from all ACLs. A few further ones can be
+/// [added](Self::with_added) without building it again.
 ///
 /// The rules are those of Kafka's `StandardAuthorizer`:
 /// 1. Super users may do everything.
@@ -20,8 +22,15 @@ use crate::{Acl, Operation, PatternType, Permission, Principal, ResourceType};
 /// 5. Otherwise the answer is no. With `allow_everyone_if_no_acl` it is yes if no ACL at all covers the resource,
 ///    whatever the principal, host and operation of that ACL.
 #[derive(Debug)]
-// The hash maps have a fixed seed. That is safe, because only administrators choose the names that are stored.
 pub struct AclIndex {
+    base: Arc<Layer>,
+    added: Option<Layer>,
+}
+
+/// The rules of some ACLs.
+#[derive(Debug)]
+// The hash maps have a fixed seed. That is safe, because only administrators choose the names that are stored.
+struct Layer {
     /// The rules of single principals, and who is a super user.
     principals: HashMap<Principal, Rules, FixedState>,
     /// The rules for `User:*`.
@@ -67,8 +76,8 @@ struct Permissions {
 #[derive(Debug, Clone, Copy, Default)]
 struct Operations(u16);
 
-impl AclIndex {
-    pub fn new<'a>(
+impl Layer {
+    fn new<'a>(
         acls: impl IntoIterator<Item = &'a Acl>,
         super_users: impl IntoIterator<Item = Principal>,
         allow_everyone_if_no_acl: bool,
@@ -94,10 +103,36 @@ impl AclIndex {
         }
         index
     }
+}
+
+impl AclIndex {
+    pub fn new<'a>(
+        acls: impl IntoIterator<Item = &'a Acl>,
+        super_users: impl IntoIterator<Item = Principal>,
+        allow_everyone_if_no_acl: bool,
+    ) -> Self {
+        Self { base: Arc::new(Layer::new(acls, super_users, allow_everyone_if_no_acl)), added: None }
+    }
+
+    /// Returns an index of the ACLs that were given to [`Self::new`], and of `acls`. Takes time only for `acls`.
+    pub fn with_added<'a>(&self, acls: impl IntoIterator<Item = &'a Acl>) -> Self {
+        Self { base: Arc::clone(&self.base), added: Some(Layer::new(acls, [], self.allows_everyone_if_no_acl())) }
+    }
+
+    fn layers(&self) -> impl Iterator<Item = &Layer> {
+        std::iter::once(&*self.base).chain(&self.added)
+    }
+
+    /// Returns all rules for `principal`. `own` are its rules in the base layer.
+    fn rules<'a>(&'a self, principal: &Principal, own: Option<&'a Rules>) -> impl Iterator<Item = &'a Rules> + use<'a> {
+        let added = self.added.as_ref();
+        let own_added = added.and_then(|added| added.principals.get(principal));
+        [Some(&self.base.everybody), own, added.map(|added| &added.everybody), own_added].into_iter().flatten()
+    }
 
     /// Returns whether everybody may access a resource that no ACL covers.
     pub fn allows_everyone_if_no_acl(&self) -> bool {
-        self.all.is_some()
+        self.base.all.is_some()
     }
 
     /// Returns whether `principal` may do `operation` with the resource `name`. If the host is not known, only ACLs for
@@ -110,17 +145,17 @@ impl AclIndex {
         resource_type: ResourceType,
         name: &str,
     ) -> bool {
-        let own = self.principals.get(principal);
+        let own = self.base.principals.get(principal);
         if own.is_some_and(|rules| rules.is_super_user) {
             return true;
         }
-        let permissions = self.permissions(own, host, resource_type, name);
+        let permissions = Self::permissions(self.rules(principal, own), host, resource_type, name);
         if permissions.denied.has_any(Operations::one(operation)) {
             return false;
         }
         let is_covered = |all: &Rules| all.patterns(resource_type).is_some_and(|patterns| patterns.cover(name));
         permissions.allowed.has_any(Operations::implying(operation))
-            || self.all.as_ref().is_some_and(|all| !is_covered(all))
+            || self.layers().all(|layer| layer.all.as_ref().is_some_and(|all| !is_covered(all)))
     }
 
     /// Returns whether an ACL denies `operation` on the resource `name` to `principal`. While there is such an ACL, no
@@ -133,21 +168,22 @@ impl AclIndex {
         resource_type: ResourceType,
         name: &str,
     ) -> bool {
-        let own = self.principals.get(principal);
+        let own = self.base.principals.get(principal);
         own.is_none_or(|rules| !rules.is_super_user)
-            && self.permissions(own, host, resource_type, name).denied.has_any(Operations::one(operation))
+            && Self::permissions(self.rules(principal, own), host, resource_type, name)
+                .denied
+                .has_any(Operations::one(operation))
     }
 
-    /// Returns what all ACLs say about the resource `name`, for a principal with the rules `own`.
-    fn permissions(
-        &self,
-        own: Option<&Rules>,
+    /// Returns what all `rules` together say about the resource `name`.
+    fn permissions<'a>(
+        rules: impl Iterator<Item = &'a Rules>,
         host: Option<IpAddr>,
         resource_type: ResourceType,
         name: &str,
     ) -> Permissions {
         let mut permissions = Permissions::default();
-        for rules in [Some(&self.everybody), own].into_iter().flatten() {
+        for rules in rules {
             if let Some(patterns) = rules.patterns(resource_type) {
                 patterns.add_permissions(name, host, &mut permissions);
             }
@@ -176,7 +212,7 @@ impl AclIndex {
         let allows = |entry: &Entry| entry.permissions(host).allowed.has_any(asked);
         let denies = |entry: &Entry| entry.permissions(host).denied.has_any(asked);
 
-        let rules = self.principals.get(principal).into_iter().chain([&self.everybody]);
+        let rules = self.rules(principal, self.base.principals.get(principal));
         let patterns: Vec<&Patterns> = rules.filter_map(|rules| rules.patterns(resource_type)).collect();
         if patterns.iter().filter_map(|p| p.wildcard.as_ref()).any(denies) {
             return false;

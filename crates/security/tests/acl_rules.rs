@@ -138,8 +138,11 @@ proptest! {
         super_users in proptest::collection::vec(principals(), 0..2),
         allow_everyone_if_no_acl: bool,
         questions in proptest::collection::vec(questions(), 1..20),
+        added in 0..6_usize,
     ) {
-        let index = AclIndex::new(&acls, super_users.clone(), allow_everyone_if_no_acl);
+        let (first, added) = acls.split_at(acls.len().saturating_sub(added));
+        let index = AclIndex::new(first, super_users.clone(), allow_everyone_if_no_acl);
+        let index = if added.is_empty() { index } else { index.with_added(added) };
         let model = Model { acls, super_users, allow_everyone_if_no_acl };
         for question in questions {
             let Question { principal, host, operation, resource_type } = &question;

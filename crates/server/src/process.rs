@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use highwater_console::ConsoleBroker;
 use highwater_controller::ControllerHandle;
 use highwater_env::{Env, Listener, ListenerRole};
-use highwater_settings::{Config, LEDGER};
+use highwater_settings::{Config, ControllerMemory, LEDGER};
 use highwater_types::units::format_bytes;
 use highwater_types::{BrokerId, HostPort};
 use rustix::fs::Mode;
@@ -63,7 +63,12 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
     hide_files_from_other_users();
     let shares = descriptors::share_out(config.limits.connections_max);
     fit_to_cpus(&mut config, std::thread::available_parallelism().map_or(1, usize::from));
-    let budgets = fit_to_memory(&mut config);
+    let limit = memory_limit(&config);
+    let mut budgets = fit_to_memory(&mut config, limit);
+    let controller_memory = limit
+        .filter(|_| config.node.roles.controller())
+        .map(|bytes| ControllerMemory::within(bytes, config.node.roles.broker()));
+    budgets.extend(controller_memory.into_iter().flat_map(ControllerMemory::budgets));
     let (runtime, workers) = new_runtime("highwater", config.node.worker_threads)?;
     let controller =
         config.node.roles.controller().then(|| new_runtime("controller", CONTROLLER_THREADS)).transpose()?;
@@ -75,7 +80,7 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
         let health = NodeHealth::default();
         tokio::spawn(health.clone().watch(workers, controller_workers));
         let [controller, session] = [&controller, &session].map(|it| it.as_ref().map(|it| it.handle().clone()));
-        let resources = Resources { shares, budgets, controller, session };
+        let resources = Resources { shares, budgets, controller_memory, controller, session };
         let node = move |stop| serve(config, dev, log_level, resources, health, stop);
         supervise(runtime, async || end.wait().await, node).await
     });
@@ -86,8 +91,9 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
 /// The parts of the machine that the process has set aside for its node.
 struct Resources {
     shares: DescriptorShares,
-    /// The budgets of the memory ledger, in bytes. Empty if the node has no broker.
+    /// The budgets of the memory ledger, in bytes.
     budgets: Vec<(&'static str, u64)>,
+    controller_memory: Option<ControllerMemory>,
     controller: Option<Handle>,
     /// The runtime of the broker's session with the active controller.
     session: Option<Handle>,
@@ -111,16 +117,23 @@ fn fit_to_cpus(config: &mut Config, cpus: usize) {
     }
 }
 
+/// Returns the memory that this process may use, if that is known.
+fn memory_limit(config: &Config) -> Option<u64> {
+    let stated = Some(config.node.memory_bytes).filter(|bytes| *bytes > 0);
+    stated
+        .into_iter()
+        .chain(memory::limit())
+        .min()
+        .inspect(|bytes| info!(bytes, "the memory that this process may use"))
+}
+
 /// Divides the memory among the broker's budgets, and returns them. Warns if settings make them exceed it.
-fn fit_to_memory(config: &mut Config) -> Vec<(&'static str, u64)> {
+fn fit_to_memory(config: &mut Config, limit: Option<u64>) -> Vec<(&'static str, u64)> {
     if !config.node.roles.broker() {
         return Vec::new();
     }
-    let stated = Some(config.node.memory_bytes).filter(|bytes| *bytes > 0);
-    let limit = stated.into_iter().chain(memory::limit()).min();
     if let Some(bytes) = limit {
         config.fit_to_memory(bytes);
-        info!(bytes, "the memory that this process may use");
     }
     let budgets: Vec<_> = LEDGER.iter().map(|budget| (budget.name, budget.bytes(config))).collect();
     let total = budgets.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
@@ -190,7 +203,7 @@ async fn serve(
     config: Config,
     dev: Option<DevNode>,
     log_level: LogLevel,
-    Resources { shares, budgets, controller, session }: Resources,
+    Resources { shares, budgets, controller_memory, controller, session }: Resources,
     mut health: NodeHealth,
     stop: CancellationToken,
 ) -> Result<(), ServerError> {
@@ -228,6 +241,9 @@ async fn serve(
         broker.config.is_worker_blocked = health.broker_blocked_flag();
         broker.config.session_runtime = session;
     }
+    if let Some((controller, memory)) = setup.controller.as_mut().zip(controller_memory) {
+        controller.config.memory = memory;
+    }
     let mut node = Node::start(setup).await?;
     if let Some(starting) = starting_bucket {
         tokio::spawn(starting.remember_use());
@@ -252,7 +268,7 @@ async fn serve(
     if lingers {
         tokio::time::sleep(LINGER).await;
     }
-    if closed.is_ok() {
+    if closed.is_ok() && why.is_none() {
         info!(after_ms = millis(stopping), "shut down cleanly");
     }
     if let Some(metrics) = metrics {

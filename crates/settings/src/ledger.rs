@@ -11,6 +11,8 @@ pub const PARTS: u64 = 256;
 pub const RESERVE: u64 = 40;
 /// The memory that the state of one producer in one replica takes, as measured.
 pub const PRODUCER_BYTES: usize = 400;
+/// The memory of one key in a pass of compaction.
+pub const COMPACTION_KEY_BYTES: usize = 48;
 
 /// A row of the ledger.
 pub struct MemoryBudget {
@@ -148,7 +150,7 @@ pub const LEDGER: &[MemoryBudget] = &[
         what: "the keys of one pass of compaction, of 48 bytes each",
         setting: "broker.compaction_keys_max",
         parts: 6,
-        bytes_per_unit: |_| 48,
+        bytes_per_unit: |_| COMPACTION_KEY_BYTES as u64,
         units: [1 << 14, 1 << 24],
     },
     MemoryBudget {
@@ -175,6 +177,37 @@ impl MemoryBudget {
     fn units_within(&self, config: &Config, memory: u64) -> u64 {
         let [min, max] = self.units;
         (memory / PARTS * self.parts / (self.bytes_per_unit)(config) / 1024 * 1024).clamp(min, max)
+    }
+}
+
+/// The budgets of a controller, in bytes. They have no settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ControllerMemory {
+    /// The metadata, with the copies that a change of all of it needs.
+    pub metadata: usize,
+    /// Commands that are arriving, or wait for their response.
+    pub commands: usize,
+}
+
+impl ControllerMemory {
+    pub const UNLIMITED: Self = Self { metadata: usize::MAX, commands: usize::MAX };
+
+    /// Divides the `memory` of a node. A controller beside a broker gets a part of the broker's [`RESERVE`].
+    pub fn within(memory: u64, has_broker: bool) -> Self {
+        /// The process itself, and the Raft log.
+        const PROCESS: u64 = 64 * MIB;
+        let part = memory / PARTS;
+        let (metadata, commands) = if has_broker {
+            (24 * part, 4 * part)
+        } else {
+            ((memory - 8 * part).saturating_sub(PROCESS).max(64 * part), 8 * part)
+        };
+        Self { metadata: metadata as usize, commands: commands as usize }
+    }
+
+    /// Returns the labels of the budgets in metrics, each with its size.
+    pub fn budgets(self) -> [(&'static str, u64); 2] {
+        [("metadata", self.metadata as u64), ("commands", self.commands as u64)]
     }
 }
 
@@ -238,5 +271,15 @@ mod tests {
         let mut config = Config::default();
         config.broker.offsets_topic_partitions = 64;
         assert_eq!(fitted(config, 2 << 30).limits.bytes_per_coordinator_max, 7 << 20);
+    }
+
+    #[test]
+    fn a_controller_leaves_memory_to_its_process_and_to_a_broker() {
+        assert_eq!(
+            ControllerMemory::within(512 * MIB, false),
+            ControllerMemory { metadata: 432 << 20, commands: 16 << 20 }
+        );
+        let ControllerMemory { metadata, commands } = ControllerMemory::within(PARTS * MIB, true);
+        assert!(((metadata + commands) as u64) < RESERVE * MIB);
     }
 }

@@ -45,7 +45,7 @@ settings! {
         /// Threads that run the broker's tasks; 0: one per CPU, but only one on two CPUs.
         worker_threads: usize = 0, allowed ..=1024;
 
-        /// The memory that the process may use. The broker's budgets are shares of it. 0, or more than there is: the
+        /// The memory that the process may use. The node's budgets are shares of it. 0, or more than there is: the
         /// limit of its container or systemd unit, or else the memory of the machine.
         memory_bytes: u64 = 0;
 

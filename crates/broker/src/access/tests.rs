@@ -184,3 +184,36 @@ fn a_broker_without_super_users_warns_once_when_the_cluster_gets_users_or_loses_
     assert_eq!(warnings(Vec::new()), [Some(true), None, Some(false), None, Some(true)]);
     assert_eq!(warnings(vec![Principal::user("admin")]), [None; 5]);
 }
+
+#[test]
+fn the_index_follows_added_and_deleted_acls_and_outlasts_changes_of_users() {
+    let control = with_lease(Vec::new(), false);
+    let alice = Principal::user("alice");
+    let acl = |number: usize| Acl {
+        resource_type: ResourceType::Topic,
+        name: number.to_string(),
+        pattern_type: PatternType::Literal,
+        principal: alice.clone(),
+        host: "*".to_owned(),
+        operation: Operation::Read,
+        permission: Permission::Allow,
+    };
+    let mut access = Access::default();
+    let allowed = |access: &Access, topics: [usize; 3]| {
+        let index = control.prepare(Arc::new(access.clone()));
+        topics.map(|topic| index.allows(&alice, None, Operation::Read, ResourceType::Topic, &topic.to_string()))
+    };
+    let last = ADDED_ACLS_MAX + 10;
+    for number in 0..=last {
+        access.acls.insert(acl(number));
+        assert_eq!(allowed(&access, [0, number, number + 1]), [true, true, false]);
+    }
+    assert_eq!(control.rules.read().as_ref().unwrap().base.len(), ADDED_ACLS_MAX + 2, "it was built twice");
+    access.acls.remove(&acl(last));
+    assert_eq!(allowed(&access, [0, last - 1, last]), [true, true, false]);
+    access.acls.remove(&acl(0));
+    assert_eq!(allowed(&access, [0, 1, last - 1]), [false, true, true]);
+    let before = control.prepare(Arc::new(access.clone()));
+    access.credentials.insert("bob".to_owned(), BTreeMap::new());
+    assert!(Arc::ptr_eq(&before, &control.prepare(Arc::new(access))));
+}

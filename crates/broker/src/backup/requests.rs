@@ -228,7 +228,7 @@ impl BackupRequests {
             self.admin.execute(caller, AdminCommand::AlterQuotas { changes, validate_only: false }).await?;
         }
 
-        let acls: Vec<Acl> = catalog.acls.difference(&image.access.acls).cloned().collect();
+        let acls: Vec<Acl> = catalog.acls.iter().filter(|acl| !image.access.acls.contains(acl)).cloned().collect();
         if acls.is_empty() {
             return Ok(restored);
         }

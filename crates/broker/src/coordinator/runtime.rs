@@ -147,22 +147,17 @@ where
     /// Starts a driver for each partition of the internal topic that this broker has begun to lead. Ends the drivers
     /// of those that it no longer leads in the same leader epoch.
     fn apply_metadata(&self, image: &ClusterImage, seen: &ClusterImage, tasks: &TaskTracker) {
-        if !has_same_replicas(image, seen)
-            || image.brokers != seen.brokers
-            || image.access != seen.access
-            || image.feature_level != seen.feature_level
-        {
-            let topics = subscribable_topics(image)
-                .with_acls(self.access.acls_of(image))
-                .with_feature_level(image.feature_level);
-            self.context.topics.send_if_modified(|current| {
-                let is_new = *current != topics;
-                if is_new {
-                    *current = topics;
-                }
-                is_new
-            });
-        }
+        let known = self.context.topics.borrow().clone();
+        let topics = update_topics(known, image, seen)
+            .with_acls(self.access.acls_of(image))
+            .with_feature_level(image.feature_level);
+        self.context.topics.send_if_modified(|current| {
+            let is_new = *current != topics;
+            if is_new {
+                *current = topics;
+            }
+            is_new
+        });
         let me = self.context.partitions.me();
         let mine: BTreeMap<TopicPartition, LeaderEpoch> = image
             .topic_by_name(self.topic)
@@ -439,25 +434,31 @@ where
     }
 }
 
-/// Returns whether two images have the same topics and partitions, on the same brokers. Most changes are only those of
-/// leaders and ISRs.
-fn has_same_replicas(one: &ClusterImage, other: &ClusterImage) -> bool {
-    let is_same = |(one, other): (&Arc<TopicState>, &Arc<TopicState>)| {
-        let [these, those] = [one, other].map(|topic| topic.partitions.iter().map(|state| &state.replicas));
-        Arc::ptr_eq(one, other) || (one.id == other.id && these.eq(those))
-    };
-    one.topics.len() == other.topics.len() && one.topics.values().zip(other.topics.values()).all(is_same)
-}
-
-/// Returns the topics that groups can subscribe to: all but the internal ones. Lists the racks of each partition's
-/// replicas.
-fn subscribable_topics(image: &ClusterImage) -> Topics {
-    let racks = image.brokers.values().filter_map(|broker| Some((broker.id, Arc::from(broker.rack.as_deref()?))));
-    let racks: BTreeMap<BrokerId, Arc<str>> = racks.collect();
+/// Returns the topics that groups can subscribe to in `image`: all but the internal ones, with the racks of each
+/// partition's replicas. `topics` are those of `seen`.
+fn update_topics(mut topics: Topics, image: &ClusterImage, seen: &ClusterImage) -> Topics {
+    let [racks, seen_racks] = [image, seen].map(|image| {
+        let racks = image.brokers.values().filter_map(|broker| Some((broker.id, Arc::from(broker.rack.as_deref()?))));
+        racks.collect::<BTreeMap<BrokerId, Arc<str>>>()
+    });
     let info = |topic: &Arc<TopicState>| {
         let of = |replicas: &[BrokerId]| replicas.iter().filter_map(|id| racks.get(id).cloned()).collect();
         let racks = topic.partitions.iter().map(|state| of(&state.replicas)).collect();
-        (topic.id, TopicInfo { name: topic.name.clone(), racks })
+        (!is_internal_topic(topic.name.as_str())).then(|| TopicInfo { name: topic.name.clone(), racks })
     };
-    Topics::new(image.topics.values().filter(|topic| !is_internal_topic(topic.name.as_str())).map(info))
+    if racks != seen_racks {
+        return Topics::new(image.topics.values().filter_map(|topic| Some((topic.id, info(topic)?))));
+    }
+    for (id, old, new) in image.topics.changes_since(&seen.topics) {
+        // Most changes are only those of leaders and ISRs.
+        if !old.zip(new).is_some_and(|(old, new)| has_same_replicas(old, new)) {
+            topics.set(*id, new.and_then(info));
+        }
+    }
+    topics
+}
+
+fn has_same_replicas(one: &TopicState, other: &TopicState) -> bool {
+    let [these, those] = [one, other].map(|topic| topic.partitions.iter().map(|state| &state.replicas));
+    these.eq(those)
 }

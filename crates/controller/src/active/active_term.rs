@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_metadata::{
-    AdminCommand, Availability, ClusterImage, Command, DecisionInputs, Election, LogPresence, NodeCommand,
-    ReplicaReport, decide_with, next_preferred_returns,
+    AdminCommand, Availability, ClusterImage, Command, CommandResponse, DecisionInputs, Election, LogPresence,
+    NodeCommand, ReplicaReport, decide_with, next_preferred_returns,
 };
 use highwater_proto::v1;
 use highwater_types::{BrokerId, ControllerId, ErrorCode, HostPort, MetadataVersion, TimestampMs};
@@ -397,6 +397,7 @@ impl ActiveTerm {
             disconnected: &self.sessions.disconnected(),
             controller_levels: &controller.peers.feature_levels(),
             cluster_partitions_max: controller.config.settings.cluster_partitions_max,
+            metadata_bytes_max: controller.config.memory.metadata,
         };
         let mut next = 0;
         loop {
@@ -438,7 +439,9 @@ impl ActiveTerm {
                 decided.push((proposal, result));
             }
             next += 1;
-            if next >= COMMANDS_PER_ENTRY_MAX || records.len() >= RECORDS_PER_ENTRY_MAX {
+            if next >= COMMANDS_PER_ENTRY_MAX
+                || records.len().max(described_partitions(&decided)) >= RECORDS_PER_ENTRY_MAX
+            {
                 break;
             }
             match controller.commands.try_recv() {
@@ -559,6 +562,15 @@ impl ActiveTerm {
             None => Err(outcome_unknown(&format!("no quorum of controllers responded within {timeout:?}"))),
         }
     }
+}
+
+/// Returns the partitions in the responses. A small command can get a large one, which is kept until its entry commits.
+fn described_partitions(decided: &[(Proposal, Result<AppliedCommand, v1::Error>)]) -> usize {
+    let count = |applied: &AppliedCommand| match &applied.response {
+        CommandResponse::Topic { topic } => topic.partitions.len(),
+        _ => 0,
+    };
+    decided.iter().flat_map(|(_, result)| result).map(count).sum()
 }
 
 /// Sleeps until the deadline, or forever if there is none.

@@ -7,6 +7,7 @@ mod controller;
 mod convert;
 mod metadata_redirect;
 mod outbox;
+mod request_memory;
 mod revocations;
 mod session;
 
@@ -14,3 +15,4 @@ pub(crate) use applied_versions::AppliedVersions;
 pub(crate) use clocks::Clocks;
 pub(crate) use controller::ControllerCalls;
 pub(crate) use metadata_redirect::MetadataRedirect;
+pub(crate) use request_memory::RequestMemory;

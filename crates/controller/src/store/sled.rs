@@ -177,7 +177,7 @@ impl DatabaseThread {
         }
         self.reserve.adjust();
         let result = self.combine(ops).and_then(|batch| self.db.apply_batch(batch));
-        result.map_err(|error| self.fail(&error.to_string()))
+        result.map_err(|error| self.fail(&describe(&error)))
     }
 
     /// Combines all operations into one batch with the next seal. The last operation on a key wins.
@@ -231,8 +231,8 @@ impl DatabaseThread {
     }
 
     fn sync(&mut self) -> Result<(), StoreError> {
-        let synced = self.db.flush().map_err(|e| e.to_string());
-        let synced = synced.and_then(|_| self.sync_files().map_err(|e| e.to_string()));
+        let synced = self.db.flush().map_err(|error| describe(&error));
+        let synced = synced.and_then(|_| self.sync_files().map_err(|error| describe(&error.into())));
         let synced = synced.and_then(|()| self.guard.write(self.seal.number).map_err(|e| e.to_string()));
         synced.map_err(|reason| self.fail(&reason))
     }
@@ -353,6 +353,17 @@ fn split_into_pieces(value: &Bytes) -> Vec<Bytes> {
     pieces
 }
 
+/// Describes a failed write. sled passes errors between its threads in their debug format, and keeps only their kind.
+fn describe(error: &sled::Error) -> String {
+    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+    match error {
+        sled::Error::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
+            "the disk of controller.data_dir is full; free some space, and start the controller again".to_owned()
+        }
+        error => error.to_string(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -449,5 +460,11 @@ mod tests {
             result.unwrap();
         }
         assert_eq!(store.load().await.unwrap().log.len(), 500);
+    }
+
+    #[test]
+    fn a_full_disk_is_named_in_words() {
+        let error = sled::Error::Io(rustix::io::Errno::NOSPC.into());
+        assert!(describe(&error.clone()).starts_with("the disk of controller.data_dir is full"));
     }
 }

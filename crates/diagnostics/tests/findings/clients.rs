@@ -94,7 +94,7 @@ fn brokers_that_disagree_about_access_control_are_reported() {
 fn a_cluster_with_users_and_without_access_control_is_reported() {
     let mut fixture = Fixture::with_payments();
     assert_eq!(fixture.texts(), Vec::<String>::new());
-    std::sync::Arc::make_mut(&mut fixture.image().access).credentials.entry("alice".to_owned()).or_default();
+    std::sync::Arc::make_mut(&mut fixture.image().access).credentials.get_or_insert_default("alice".to_owned());
     fixture.assert_finds(
         "access_control_off: The cluster has users, but access control is off. There is no ACL, and no broker has \
          super users. Every client that can connect has full access, and can change other users' passwords. Set \

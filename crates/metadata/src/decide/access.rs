@@ -54,11 +54,12 @@ pub(super) fn delete_acls(
     let mut all: BTreeSet<&Acl> = BTreeSet::new();
     let mut deleted = Vec::with_capacity(filters.len());
     for filter in filters {
-        let candidates = match filter.only_match() {
-            Some(acl) => image.access.acls.range::<Acl, _>(&acl..=&acl),
-            None => image.access.acls.range::<Acl, _>(..),
+        let is_deleted = |acl: &&_| filter.matches(acl);
+        let matches: Vec<&Acl> = match filter.only_match() {
+            Some(acl) => image.access.acls.get(&acl).into_iter().filter(is_deleted).collect(),
+            None => image.access.acls.iter().filter(is_deleted).collect(),
         };
-        deleted.push(candidates.filter(|acl| filter.matches(acl) && all.insert(acl)).cloned().collect());
+        deleted.push(matches.into_iter().filter(|acl| all.insert(acl)).cloned().collect());
     }
     if must_leave_one && !all.is_empty() && all.len() == image.access.acls.len() {
         let message = "no ACL would be left, and security.super_users is empty on the broker that was asked, so every \

@@ -126,6 +126,8 @@ pub struct DecisionInputs<'a> {
     pub controller_levels: &'a BTreeMap<ControllerId, FeatureLevel>,
     /// The most partitions of all topics together, without the internal ones.
     pub cluster_partitions_max: u32,
+    /// The limit of [`ClusterImage::estimated_bytes`].
+    pub metadata_bytes_max: usize,
 }
 
 /// Decides a command as [`decide_with`] does, in a cluster of which only the image is known.
@@ -140,6 +142,7 @@ pub fn decide(
         disconnected: &[],
         controller_levels: &BTreeMap::new(),
         cluster_partitions_max: u32::MAX,
+        metadata_bytes_max: usize::MAX,
     };
     decide_with(image, inputs, &command.clone().into(), seed)
 }
@@ -163,6 +166,7 @@ pub fn decide_with(
     check_partition_changes(image, &decision.records)?;
     let user = if let Command::OfUser { user, .. } = command { Some(user) } else { None };
     shares::check_cluster_partitions(image, &decision.records, user, inputs.cluster_partitions_max)?;
+    shares::check_metadata_bytes(image, &decision.records, user, inputs.metadata_bytes_max)?;
     if let Some(user) = user {
         shares::charge_user(image, &mut decision.records, user)?;
     }

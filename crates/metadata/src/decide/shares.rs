@@ -1,18 +1,19 @@
-//! Limits the partitions of the cluster, and gives each user a share of them and of the groups with configs.
+//! Limits the partitions of the cluster and the memory of the metadata. Gives each user a share of the partitions and
+//! of the groups with configs.
 //!
 //! Partitions count for the user who has created them until their topic is deleted. A group counts for the user who has
 //! set its first config until it has none. [`fits_share`] has the rule.
 
-use std::collections::BTreeMap;
-
 use highwater_security::{Principal, fits_share};
-use highwater_types::{BrokerId, is_internal_topic};
+use highwater_types::is_internal_topic;
+use highwater_types::units::format_bytes;
 
 use crate::error::CommandError;
 use crate::group_configs::CONFIGURED_GROUPS_MAX;
 use crate::image::{ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
 use crate::record::Record;
+use crate::topic_map::PartitionCounts;
 
 const RULE: &str = "one user gets three quarters of what others have left";
 
@@ -35,11 +36,9 @@ pub(super) fn check_cluster_partitions(
     if added == 0 {
         return Ok(());
     }
-    let (mut current, mut held) = (0, 0);
-    for topic in image.topics.values() {
-        current += count(topic);
-        held += user.map_or(0, |user| topic.created_by(user).map(<[_]>::len).sum());
-    }
+    let totals = image.topics.totals();
+    let current = totals.partitions;
+    let held = user.and_then(|user| totals.by_creator.get(user)).map_or(0, |held| held.partitions);
     let message = if current + added > max as usize {
         format!(
             "the cluster has {current} partitions and would get {added} more, but may have {max} at most: delete \
@@ -55,6 +54,38 @@ pub(super) fn check_cluster_partitions(
         return Ok(());
     };
     Err(CommandError::InvalidPartitionCount { message })
+}
+
+/// Rejects `records` if they make the metadata grow beyond `max` bytes. Users leave an eighth to super users.
+///
+/// A full cluster must keep working. So this admits internal topics, changes of partitions, and those of mirrors that
+/// exist.
+pub(super) fn check_metadata_bytes(
+    image: &ClusterImage,
+    records: &[Record],
+    user: Option<&Principal>,
+    max: usize,
+) -> Result<(), CommandError> {
+    let is_limited = |record: &&Record| match record {
+        Record::TopicCreated { topic } => !is_internal_topic(topic.name.as_str()),
+        Record::PartitionChanged { .. } => false,
+        Record::MirrorChanged { name, .. } => !image.mirrors.contains_key(name),
+        _ => true,
+    };
+    let growth: isize = records.iter().filter(is_limited).map(|record| image.growth_by(record)).sum();
+    let growth = usize::try_from(growth).unwrap_or(0);
+    let allowed = if user.is_some() { max - max / 8 } else { max };
+    if growth == 0 || image.estimated_bytes() + growth <= allowed {
+        return Ok(());
+    }
+    let [used, growth, allowed] = [image.estimated_bytes(), growth, allowed].map(|bytes| format_bytes(bytes as u64));
+    let whom = if user.is_some() { " for changes by users other than super users" } else { "" };
+    let message = format!(
+        "the metadata takes {used} and would get {growth} more, but the active controller's memory budget `metadata` \
+         allows {allowed}{whom}: delete topics, ACLs or users, or give the controllers more memory (their container's \
+         limit, or node.memory_bytes)"
+    );
+    Err(CommandError::MetadataFull { message })
 }
 
 /// Names `user` as the creator of what `records` create. Fails if the user would exceed its share of a broker's file
@@ -86,12 +117,11 @@ fn check_file_descriptors<'a>(
     user: &Principal,
     added: impl Iterator<Item = &'a PartitionState>,
 ) -> Result<(), CommandError> {
-    let added = count_replicas(added);
-    let current = count_replicas(image.partitions().map(|(_, state)| state));
-    let held = count_replicas(image.topics.values().flat_map(|topic| topic.created_by(user)).flatten().map(|it| &**it));
-    for (broker, more) in added {
+    let (added, totals) = (PartitionCounts::of(added), image.topics.totals());
+    for broker in added.brokers() {
         let Some(max) = image.broker(broker).and_then(|state| state.partitions_max) else { continue };
-        let [current, held] = [&current, &held].map(|counts| counts.get(&broker).copied().unwrap_or(0));
+        let (more, current) = (added.on(broker).replicas, totals.all.on(broker).replicas);
+        let held = totals.by_creator.get(user).map_or(0, |held| held.on(broker).replicas);
         if !fits_share(held, more, (max as usize).saturating_sub(current)) {
             let message = format!(
                 "{user} has created {held} partitions on broker {broker}, and {more} more would exceed its share of \
@@ -102,12 +132,6 @@ fn check_file_descriptors<'a>(
         }
     }
     Ok(())
-}
-
-fn count_replicas<'a>(partitions: impl Iterator<Item = &'a PartitionState>) -> BTreeMap<BrokerId, usize> {
-    let mut counts = BTreeMap::new();
-    partitions.flat_map(|state| &state.replicas).for_each(|broker| *counts.entry(*broker).or_default() += 1);
-    counts
 }
 
 fn check_configured_groups(image: &ClusterImage, user: &Principal) -> Result<(), CommandError> {

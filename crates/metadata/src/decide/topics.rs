@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_types::{
     BrokerId, ConfigError, DEFAULT_REPLICATION_FACTOR, Durability, FeatureLevel, SCHEMAS_TOPIC, TOPIC_CONFIG_KEYS,
-    TimestampMs, TopicConfig, TopicId, TopicName, TopicPartition, changed_list, is_internal_topic,
-    topic_config_is_list, topic_config_is_noted,
+    TimestampMs, TopicConfig, TopicId, TopicName, changed_list, is_internal_topic, topic_config_is_list,
+    topic_config_is_noted,
 };
 
 use super::{Brokers, Decision, mirrors, tiers};
@@ -13,10 +13,11 @@ use crate::balance::ReplicationOrigin;
 use crate::command::{CommandResponse, ListChange};
 use crate::disks::ClusterDisks;
 use crate::error::CommandError;
-use crate::image::{ClusterImage, TopicState};
+use crate::image::{BrokerState, ClusterImage, TopicState};
 use crate::partition_state::PartitionState;
 use crate::placement::{PlacementBroker, mix, place};
 use crate::record::Record;
+use crate::topic_map::PartitionCounts;
 
 /// The largest number of partitions of one topic.
 pub const PARTITIONS_PER_TOPIC_MAX: u32 = 10_000;
@@ -355,43 +356,33 @@ fn new_partitions(
 /// Returns the brokers with their load. Drained ones count as unavailable, unless there are no others. `topic` is the
 /// topic that gets more partitions, if it exists already.
 fn placement_brokers(image: &ClusterImage, disks: &ClusterDisks, topic: Option<&TopicState>) -> Vec<PlacementBroker> {
-    let mut brokers: BTreeMap<BrokerId, PlacementBroker> = BTreeMap::new();
     let all_drained = !image.brokers.values().any(|b| b.takes_load());
-    for broker in image.member_brokers() {
-        let empty = PlacementBroker {
+    let totals = image.topics.totals();
+    let of_topic = PartitionCounts::of(topic.iter().flat_map(|topic| topic.iter()).map(|(_, state)| state));
+    let with_load = |broker: &BrokerState| {
+        let (all, own) = (totals.all.on(broker.id), of_topic.on(broker.id));
+        PlacementBroker {
             id: broker.id,
             rack: broker.rack.clone(),
             active: broker.takes_load() || (all_drained && broker.is_active()),
             fill: disks.fill(broker.id),
-            topic_leaders: 0,
-            topic_replicas: 0,
-            leaders: 0,
-            replicas: 0,
-        };
-        brokers.insert(broker.id, empty);
-    }
-    let own = topic.map(|t| t.id);
-    for (TopicPartition { topic, .. }, state) in image.partitions() {
-        for (index, replica) in state.replicas.iter().enumerate() {
-            let Some(load) = brokers.get_mut(replica) else { continue };
-            let in_topic = usize::from(own == Some(topic));
-            let leads = usize::from(index == 0);
-            load.replicas += 1;
-            load.leaders += leads;
-            load.topic_replicas += in_topic;
-            load.topic_leaders += in_topic * leads;
+            topic_leaders: own.preferred_leaders,
+            topic_replicas: own.replicas,
+            leaders: all.preferred_leaders,
+            replicas: all.replicas,
         }
-    }
-    brokers.into_values().collect()
+    };
+    image.member_brokers().map(with_load).collect()
 }
 
 /// Rejects new partitions if a broker has no file descriptors left for their logs (T56).
 fn check_file_descriptors(image: &ClusterImage, added: &[Vec<BrokerId>]) -> Result<(), CommandError> {
+    let totals = image.topics.totals();
     for broker in image.brokers.values() {
         let Some(room) = broker.partitions_max else { continue };
         let has = |replicas: &Vec<BrokerId>| replicas.contains(&broker.id);
         let more = added.iter().filter(|replicas| has(replicas)).count();
-        let current = image.partitions().filter(|(_, state)| has(&state.replicas)).count();
+        let current = totals.all.on(broker.id).replicas;
         if more > 0 && current + more > room as usize {
             let message = format!(
                 "broker {} has {current} partitions and would get {more} more, but its open-file limit \

@@ -30,6 +30,7 @@ pub struct Cluster {
     pub unanswered_pings: Unreachable,
     pub disconnected: Vec<BrokerId>,
     pub partitions_max: u32,
+    pub metadata_bytes_max: usize,
     pub incarnations: u128,
     pub seed: u64,
     /// The time of the next commands. `None`: their records get no time.
@@ -50,6 +51,7 @@ impl Cluster {
             unanswered_pings: Unreachable::new(),
             disconnected: Vec::new(),
             partitions_max: u32::MAX,
+            metadata_bytes_max: usize::MAX,
             incarnations: 0,
             seed: 7,
             now: None,
@@ -91,6 +93,7 @@ impl Cluster {
             disconnected: &self.disconnected,
             controller_levels: &self.controller_levels,
             cluster_partitions_max: self.partitions_max,
+            metadata_bytes_max: self.metadata_bytes_max,
         };
         let mut decision = decide_with(&self.image, inputs, &command.clone().into(), self.seed)?;
         if let Some(now) = self.now {

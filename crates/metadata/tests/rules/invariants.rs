@@ -489,7 +489,8 @@ proptest! {
                 replayed.replay(&Record::from_json(&record.to_json()).unwrap()).unwrap();
             }
             prop_assert_eq!(&replayed, &image);
-            prop_assert_eq!(&ClusterImage::from_json(&image.to_json()).unwrap(), &image);
+            let parsed = ClusterImage::from_json(&image.to_json()).unwrap();
+            prop_assert_eq!((&parsed, parsed.estimated_bytes()), (&image, image.estimated_bytes()));
             // The changes that the records name include every difference between the two images.
             let changes = Changes::from_records(&decision.records);
             let differing = Changes::between(&before, &image);

@@ -95,3 +95,27 @@ fn a_user_leaves_groups_with_configs_for_others() {
     cluster.run(&alter("a0", &[], &[KEY])).unwrap();
     assert!(configure(&mut cluster, "alice", "a7", "5") && configure(&mut cluster, "bob", "b", "5"));
 }
+
+#[test]
+fn the_metadata_grows_only_within_the_memory_of_the_controller() {
+    let mut cluster = Cluster { metadata_bytes_max: 1 << 20, ..Cluster::new(1) };
+    let mut fill = |prefix: &str, wrap: fn(AdminCommand) -> Command| {
+        let rejected = (0..200).find_map(|n| cluster.run(&wrap(create(&format!("{prefix}{n}"), 10))).err()).unwrap();
+        assert!(rejected.to_string().contains("memory budget `metadata`"), "{rejected}");
+        cluster.image.estimated_bytes() >> 16
+    };
+    assert_eq!([fill("a", |command| by("alice", command)), fill("b", Command::Admin)], [13, 15], "in sixteenths");
+
+    cluster.metadata_bytes_max = 1;
+    let acls = vec![crate::access::acl("bob", highwater_security::Operation::Read, "a0")];
+    for command in [grow("a0", 11), AdminCommand::CreateAcls { acls: acls.clone() }] {
+        assert_eq!(cluster.run(&command).unwrap_err().code(), highwater_types::ErrorCode::PolicyViolation);
+    }
+    cluster.run(&create(highwater_types::GROUPS_TOPIC, 16)).unwrap();
+    cluster.run(&AdminCommand::DeleteTopic { name: "a1".to_owned() }).unwrap();
+    cluster.metadata_bytes_max = 2 << 20;
+    cluster.run(&by("alice", grow("a0", 11))).unwrap();
+    cluster.run(&AdminCommand::CreateAcls { acls }).unwrap();
+    let parsed = ClusterImage::from_json(&cluster.image.to_json()).unwrap();
+    assert_eq!((&parsed, parsed.estimated_bytes()), (&cluster.image, cluster.image.estimated_bytes()));
+}

@@ -92,6 +92,7 @@ impl Controller {
             disconnected: &self.disconnected,
             controller_levels: &BTreeMap::new(),
             cluster_partitions_max: u32::MAX,
+            metadata_bytes_max: usize::MAX,
         };
         let decision = decide_with(&self.image, inputs, &command, 1)?;
         if !decision.records.is_empty() {
