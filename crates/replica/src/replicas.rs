@@ -165,11 +165,13 @@ impl Replicas {
     }
 
     pub(crate) fn leader_context(&self, settings: &BrokerSettings) -> Arc<LeaderContext> {
+        let budgets = [(); 2].map(|()| Budget::new(settings.follower_read_bytes_max));
+        let [read_budget, catch_up_budget] = self.metrics.follower_reads.get_or_init(|| budgets).clone();
         Arc::new(LeaderContext {
             partitions: Arc::clone(&self.partitions),
             throttles: Arc::clone(&self.throttles),
-            read_budget: Budget::new(settings.follower_read_bytes_max),
-            catch_up_budget: Budget::new(settings.follower_read_bytes_max),
+            read_budget,
+            catch_up_budget,
             metrics: Arc::clone(&self.metrics),
             replica_lag_time_max: Duration::from_millis(settings.replica_lag_time_max_ms),
             stopping: self.tasks.stopping.clone(),

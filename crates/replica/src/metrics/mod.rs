@@ -4,8 +4,10 @@ mod topics;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 
 use highwater_metrics::Counter;
+use highwater_transport::Budget;
 use highwater_types::BrokerId;
 
 pub use topics::{TopicCounters, Topics};
@@ -31,6 +33,10 @@ pub struct ReplicaMetrics {
     pub traces_dropped: Counter,
     /// The number of producer states in all replicas, before any were forgotten to stay within the budget.
     pub producers: AtomicUsize,
+    /// The number of keys that the running pass of compaction has in memory.
+    pub compaction_keys: Arc<AtomicUsize>,
+    /// The budgets for reads of followers that are in sync, and of the others.
+    pub follower_reads: OnceLock<[Budget; 2]>,
 }
 
 impl ReplicaMetrics {

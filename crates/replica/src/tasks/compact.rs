@@ -65,9 +65,10 @@ async fn compact(
     throttles: &Throttles,
 ) -> bool {
     let Some(_files) = partition.try_lock_files() else { return false };
-    let Some((job, limits)) = partition.begin_compaction(plan) else {
+    let Some((mut job, limits)) = partition.begin_compaction(plan) else {
         return false;
     };
+    job.count_keys_in(Arc::clone(&metrics.compaction_keys));
     let pace = |bytes| async move {
         let may_go_on = async {
             throttles.compaction.begin(bytes as usize).await;

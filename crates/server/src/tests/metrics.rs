@@ -114,8 +114,7 @@ async fn the_budgets_of_the_ledger_have_gauges_and_a_commit_counts_for_the_group
     let node = crate::tests::whole::start_alone(&fake, SimDisk::new(1)).await;
     let used = async |budget: &str| scrape(&node).await.value("highwater_memory_used_bytes", &[("budget", budget)]);
     for budget in highwater_settings::LEDGER {
-        let expected = (!["follower_reads", "compaction"].contains(&budget.name)).then_some(0.0);
-        assert_eq!(used(budget.name).await, expected, "{}", budget.name);
+        assert_eq!(used(budget.name).await, Some(0.0), "{}", budget.name);
     }
     let tp = fake.create_topic("t", &[1], &[]);
     eventually(|| node.leads(tp)).await;

@@ -145,6 +145,11 @@ impl CompactionJob {
         Self { pass: Box::new(pass) }
     }
 
+    /// Keeps the number of keys that the pass has in memory in `gauge`.
+    pub fn count_keys_in(&mut self, gauge: Arc<std::sync::atomic::AtomicUsize>) {
+        self.pass.keys.gauge = gauge;
+    }
+
     /// Runs the pass. `swap` must lock the log and call [`crate::Log::swap_compacted`].
     ///
     /// The pass reads about 4 MiB at a time, and then awaits `pace` with the number of bytes. That returns the log's

@@ -3,6 +3,8 @@
 //! **Invariant**: the map holds no more keys than it was created for, except those of a single batch.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use highwater_types::Offset;
 use siphasher::sip128::SipHasher24;
@@ -10,11 +12,19 @@ use siphasher::sip128::SipHasher24;
 pub(super) struct KeyMap {
     newest: BTreeMap<u128, Offset>,
     keys_max: usize,
+    /// Has the number of keys until the map is dropped.
+    pub gauge: Arc<AtomicUsize>,
+}
+
+impl Drop for KeyMap {
+    fn drop(&mut self) {
+        self.gauge.store(0, Ordering::Relaxed);
+    }
 }
 
 impl KeyMap {
     pub(super) fn new(keys_max: usize) -> Self {
-        Self { newest: BTreeMap::new(), keys_max }
+        Self { newest: BTreeMap::new(), keys_max, gauge: Arc::default() }
     }
 
     /// Returns whether `keys` more keys fit. An empty map always has room, so that a pass takes one batch at least.
@@ -24,6 +34,7 @@ impl KeyMap {
 
     pub(super) fn note(&mut self, key: &[u8], offset: Offset) {
         self.newest.insert(hash(key), offset);
+        self.gauge.store(self.newest.len(), Ordering::Relaxed);
     }
 
     pub(super) fn newest(&self, key: &[u8]) -> Option<Offset> {
@@ -50,5 +61,15 @@ mod tests {
         map.note(b"a", Offset::new(4));
         assert!(map.has_room(1) && !map.has_room(2));
         assert_eq!((map.newest(b"a"), map.newest(b"b")), (Some(Offset::new(4)), None));
+    }
+
+    #[test]
+    fn the_gauge_has_the_number_of_keys_while_the_map_lives() {
+        let mut map = KeyMap::new(10);
+        let gauge = Arc::clone(&map.gauge);
+        [b"a", b"b", b"a"].into_iter().for_each(|key| map.note(key, Offset::ZERO));
+        assert_eq!(gauge.load(Ordering::Relaxed), 2);
+        drop(map);
+        assert_eq!(gauge.load(Ordering::Relaxed), 0);
     }
 }
