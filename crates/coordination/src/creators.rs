@@ -7,7 +7,7 @@
 //! and writes [`Creators::take_unsaved`] afterwards. So the next coordinator knows the creators too.
 //!
 //! A request is judged by an estimate, and charged with its result. So one request can exceed a limit, for example by
-//! the partitions that a new member is assigned. Further growth is then rejected.
+//! the pattern that a new member states. Further growth is then rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,7 +96,8 @@ impl Creators {
         let free = self.bytes_max.saturating_sub(self.bytes);
         let creator = self.ids.get(growth.id).and_then(|entry| entry.creator.as_ref());
         let held = creator.or(user).map(|charged| self.users.get(charged).copied().unwrap_or_default());
-        // Assignments grow with their topics, also beyond the limit. That must not lock out other users.
+        // A log can have more than the limit, for example after a move to a smaller broker. That must not lock out
+        // other users.
         let is_guaranteed = held.is_some_and(|held| held.bytes + growth.bytes <= self.bytes_max / GUARANTEED_FRACTION);
         if growth.bytes > free && !is_guaranteed {
             return Err(LimitReached::Bytes { id: id(), found: self.bytes, max: self.bytes_max });
@@ -113,6 +114,14 @@ impl Creators {
             self.update(growth.id, |entry| entry.creator = user.cloned());
         }
         Ok(())
+    }
+
+    /// Returns the most bytes by which [`Self::admit`] lets `id` grow.
+    pub(crate) fn room_of(&self, id: &str) -> usize {
+        let free = self.bytes_max.saturating_sub(self.bytes);
+        let Some(held) = self.creator_of(id).and_then(|creator| self.users.get(creator)) else { return free };
+        let left_by_others = held.bytes + free;
+        (left_by_others - left_by_others / 4).max(self.bytes_max / GUARANTEED_FRACTION).saturating_sub(held.bytes)
     }
 
     /// Returns records that store new creators, and delete those of ids that do not exist. The driver appends and

@@ -50,15 +50,20 @@ async fn log_evictions(
     while let Some(Some(CoordinatorAction { partition, action, .. })) =
         stopping.run_until_cancelled(actions.recv()).await
     {
-        let group::Action::ReportEvictions(evicted) = action;
-        let groups: Vec<&str> = evicted.iter().take(NAMES_MAX).map(GroupId::as_str).collect();
-        tracing::warn!(
-            %partition,
-            count = evicted.len(),
-            ?groups,
-            "evicted unused groups with their offsets; to keep such groups, raise limits.groups_per_coordinator_max \
-             or limits.bytes_per_coordinator_max"
-        );
+        let (ids, what) = match &action {
+            group::Action::ReportEvictions(ids) => (
+                ids,
+                "evicted unused groups with their offsets; to keep such groups, raise \
+                 limits.groups_per_coordinator_max or limits.bytes_per_coordinator_max",
+            ),
+            group::Action::ReportUnassigned(ids) => (
+                ids,
+                "some partitions of these groups are assigned to no member, because they do not fit into \
+                 limits.bytes_per_coordinator_max; delete groups that are not used, or give the brokers more memory",
+            ),
+        };
+        let groups: Vec<&str> = ids.iter().take(NAMES_MAX).map(GroupId::as_str).collect();
+        tracing::warn!(%partition, count = ids.len(), ?groups, "{what}");
     }
 }
 

@@ -23,6 +23,7 @@ mod tests;
 mod uniform;
 
 pub use racks::Racks;
+pub(crate) use simple::shared_assignment_size;
 pub use simple::{SHARE_ASSIGNOR, assign_shared};
 pub use subscriptions::{PartitionCounts, Subscriptions};
 

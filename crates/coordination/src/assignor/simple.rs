@@ -34,6 +34,15 @@ pub fn assign_shared(subscriptions: &Subscriptions, current: &Assignment) -> Ass
     subscriptions.to_assignment(held)
 }
 
+fn members_per_partition(partitions: usize, members: usize) -> usize {
+    (members * PARTITIONS_PER_MEMBER).div_ceil(partitions.max(1)).max(MEMBERS_PER_PARTITION_MIN).min(members)
+}
+
+/// Returns the number of pairs of a member and a partition that [`assign_shared`] makes for one topic.
+pub(crate) fn shared_assignment_size(partitions: usize, members: usize) -> usize {
+    partitions * members_per_partition(partitions, members)
+}
+
 /// Returns the numbers below `count` of the partitions of one topic.
 fn numbers_in(partitions: Option<&BTreeSet<TopicPartition>>, topic: TopicId, count: u32) -> Vec<usize> {
     let [first, end] = [0, count].map(|number| TopicPartition::new(topic, PartitionId::new(number)));
@@ -42,8 +51,7 @@ fn numbers_in(partitions: Option<&BTreeSet<TopicPartition>>, topic: TopicId, cou
 
 /// Returns the readers of each partition. `members` are the subscribers, with the partitions that they have now.
 fn assign_topic(partitions: usize, members: Vec<(usize, Vec<usize>)>) -> Vec<BTreeSet<usize>> {
-    let per_partition = (members.len() * PARTITIONS_PER_MEMBER).div_ceil(partitions);
-    let per_partition = per_partition.max(MEMBERS_PER_PARTITION_MIN).min(members.len());
+    let per_partition = members_per_partition(partitions, members.len());
     let kept_max = per_partition * partitions / members.len();
     let mut readers = vec![BTreeSet::new(); partitions];
     let mut by_load: BTreeSet<(usize, usize)> = BTreeSet::new();

@@ -51,6 +51,19 @@ impl Subscriptions {
         list
     }
 
+    /// Returns the number of partitions and of subscribers of each topic.
+    pub(crate) fn sizes(&self) -> impl Iterator<Item = (u32, usize)> {
+        self.topics.values().map(|topic| (topic.partitions, topic.count_subscribers(&self.members_by_list)))
+    }
+
+    /// Keeps the first partitions of each topic. `count` gets its id and its [sizes](Self::sizes), and says how many.
+    pub(crate) fn truncate(&mut self, mut count: impl FnMut(TopicId, u32, usize) -> u32) {
+        self.topics.retain(|id, topic| {
+            topic.partitions = count(*id, topic.partitions, topic.count_subscribers(&self.members_by_list));
+            topic.partitions > 0
+        });
+    }
+
     /// Returns whether some member subscribes to the partition.
     pub fn contains(&self, tp: &TopicPartition) -> bool {
         self.topics.get(&tp.topic).is_some_and(|topic| tp.partition.get() < topic.partitions)
@@ -76,6 +89,10 @@ impl Subscriptions {
 }
 
 impl SubscribedTopic {
+    fn count_subscribers(&self, members_by_list: &[Vec<usize>]) -> usize {
+        self.lists.iter().map(|list| members_by_list[*list].len()).sum()
+    }
+
     pub(super) fn partitions_with_id(&self, id: TopicId) -> impl Iterator<Item = TopicPartition> + use<> {
         (0..self.partitions).map(move |number| TopicPartition::new(id, PartitionId::new(number)))
     }

@@ -72,7 +72,7 @@ impl GroupShard {
     }
 
     fn assign(&mut self, now: Now, id: &GroupId, group: &mut Group) {
-        group.assign_after_member_change(&self.topics);
+        self.assign_after_member_change(now, id, group);
         self.timers.set(id, Timer::Assignment, self.is_batched(group).then(|| now.elapsed + ASSIGNMENT_PAUSE));
     }
 }

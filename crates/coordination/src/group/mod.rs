@@ -53,6 +53,7 @@ mod reconcile;
 mod record;
 mod replayed;
 mod request;
+mod room;
 mod shard;
 mod share;
 mod size;
@@ -81,4 +82,6 @@ pub use subscription::{Subscription, SubscriptionChange};
 pub enum Action {
     /// Tell the operator that these groups were deleted to make room. A shard asks at most once in ten minutes.
     ReportEvictions(Vec<highwater_types::GroupId>),
+    /// Tell the operator that partitions of these groups wait for memory. A shard asks at most once a minute.
+    ReportUnassigned(Vec<highwater_types::GroupId>),
 }

@@ -12,8 +12,8 @@ use super::history::MemberHistory;
 use super::hold::Holds;
 use super::record::{self, Change};
 use super::replayed::ReplayedGroups;
+use super::room::ShortGroups;
 use super::size;
-use super::state::Group;
 use super::subscription::CompiledPatterns;
 use super::timers::{GroupTimers, Timer};
 use super::{Action, Error, GroupConfig, JoinRequest, Request, Response};
@@ -48,6 +48,7 @@ pub struct GroupShard {
     /// The connections on which each producer has committed offsets, and the time of its last commit.
     pub(super) producer_connections: BTreeMap<ProducerId, (ProducerConnections, Duration)>,
     pub(super) holds: Holds,
+    pub(super) short_groups: ShortGroups,
     /// When a heartbeat has last caused a write: see [`GroupConfig::lease_period`].
     pub(super) lease_renewed_at: Option<Duration>,
     pub(super) creators: Creators,
@@ -86,6 +87,7 @@ impl GroupShard {
             heartbeat_numbers: BTreeMap::new(),
             producer_connections: BTreeMap::new(),
             holds: Holds::default(),
+            short_groups: ShortGroups::default(),
             lease_renewed_at: None,
             next_retention: None,
             new_readers: BTreeSet::new(),
@@ -272,27 +274,22 @@ impl GroupShard {
     /// Adapts all groups to the current topics. `before` are the earlier ones, if this coordinator knows them.
     fn follow_topics(&mut self, now: Now, before: Option<&Topics>) -> GroupEffects {
         let mut out = self.rebalance_readers_of_replaced_topics(now);
-        out.records.extend(self.topic_change_records(before));
+        out.records.extend(self.topic_change_records(now, before));
         out.into()
     }
 
     /// Returns the records that follow from a change of topics: new target assignments, new topics of share groups, and
     /// tombstones for the offsets of deleted topics. `before` are the topics before the change, if this coordinator
     /// knows them.
-    fn topic_change_records(&self, before: Option<&Topics>) -> Vec<CoordinatorRecord> {
-        let mut records = Vec::new();
+    fn topic_change_records(&mut self, now: Now, before: Option<&Topics>) -> Vec<CoordinatorRecord> {
+        let (mut records, mut spent) = (Vec::new(), 0);
         for (id, entry) in self.groups.iter() {
-            let is_outdated = |group: &Group| {
-                group.awaits_assignment()
-                    || group.has_other_partitions(&self.topics)
-                    || group.has_better_target(before, &self.topics)
-            };
-            let needs_target = !entry.group.members.is_empty() && is_outdated(&entry.group);
             if !entry.group.members.is_empty() || entry.group.is_share {
                 let mut after = entry.group.clone();
                 after.adopt_created_topics(&self.topics);
-                if needs_target {
-                    after.assign_after_topic_change(before, &self.topics);
+                if !after.members.is_empty() {
+                    let is_short = self.assign_to_topics(id, &mut after, before, &mut spent);
+                    self.short_groups.set(now, id, is_short);
                 }
                 after.remember_topic_names(&self.topics);
                 records.extend(record::changes(id, &entry.group, &after));
@@ -445,7 +442,7 @@ impl Shard for GroupShard {
     fn next_timer(&self) -> Option<Duration> {
         // The state changes only when records are replayed, so news can't be part of the effects that cause it.
         let news = (self.holds.has_changes() || !self.new_readers.is_empty()).then_some(Duration::ZERO);
-        [news, self.timers.first(), self.next_retention].into_iter().flatten().min()
+        [news, self.timers.first(), self.next_retention, self.short_groups.retry_at].into_iter().flatten().min()
     }
 
     fn on_time(&mut self, now: Now) -> GroupEffects {
@@ -493,7 +490,9 @@ impl Shard for GroupShard {
             ));
         }
         resized.iter().for_each(|id| self.resize_classic(id));
-        let mut actions = Vec::new();
+        let (assigned, report) = self.assign_waiting_partitions(now, &resized);
+        all.records.extend(assigned);
+        let mut actions = Vec::from_iter(report);
         if self.next_retention.is_some_and(|at| at <= now.elapsed) {
             self.next_retention = Some(now.elapsed + RETENTION_PERIOD);
             let (tombstones, evicted) = self.expire_offsets(now);

@@ -14,6 +14,7 @@ use super::record::Change;
 use super::shard::GroupShard;
 use super::state::{Member, ReplayedGroup};
 use super::{Heartbeat, JoinRequest, OffsetCommit, Protocol, Request, ShareRequest, SyncRequest};
+use crate::Topics;
 
 pub(super) const GROUP: usize = 1280;
 const MEMBER: usize = 1024;
@@ -26,6 +27,11 @@ const SHARE_PARTITION: usize = 256;
 const ELEMENT: usize = 64;
 /// A partition in an assignment.
 const PARTITION: usize = 40;
+/// A partition in a target. That includes its place in the member's assignment, which follows without a request that
+/// could be rejected.
+pub(super) const TARGETED_PARTITION: usize = 2 * PARTITION;
+/// What a group notes of a topic that it reads, with the longest name.
+pub(super) const TOPIC_MAX: usize = 2 * ELEMENT + 256;
 
 fn of_offset(metadata: &str) -> usize {
     (96 + metadata.len()).next_multiple_of(ELEMENT)
@@ -76,7 +82,7 @@ impl Member {
     }
 
     fn bytes(&self) -> usize {
-        let partitions = (self.assigned.len() + self.revoking.len()) * PARTITION;
+        let partitions = self.revoking.len() * PARTITION;
         of_member(self.stated_bytes()) + self.subscription.compiled_bytes() + partitions
     }
 }
@@ -115,7 +121,7 @@ impl ReplayedGroup {
     pub(super) fn bytes_with(&self, part: &Part) -> usize {
         let of_part = match part {
             Part::Member(id) => self.group.members.get(id).map_or(0, |member| member.bytes()),
-            Part::Target(id) => self.group.target.get(id).map_or(0, |target| target.len() * PARTITION),
+            Part::Target(id) => self.group.target.get(id).map_or(0, |target| target.len() * TARGETED_PARTITION),
             Part::Offset(tp) => self.offset_bytes(tp),
             Part::Counted => {
                 (self.group.first_partitions.len() + self.mirror_marks.len() + self.empty_starts.len()) * ELEMENT
@@ -153,7 +159,19 @@ impl ReplayedGroup {
         id.and_then(|id| members.get(id)).or_else(by_instance).map(Arc::as_ref)
     }
 
-    fn heartbeat_growth(&self, request: &Heartbeat) -> usize {
+    /// Returns by how many partitions a new member with these `named` topics makes the targets grow. It is not known
+    /// yet what a pattern matches, so [`room`](super::room) limits that.
+    fn partitions_added_by_join(&self, named: Option<&BTreeSet<String>>, existing: &Topics) -> usize {
+        if self.group.members.is_empty() {
+            let named = named.into_iter().flatten().filter_map(|name| existing.get(existing.id_of(name)?));
+            return named.map(|topic| topic.partitions() as usize).sum();
+        }
+        // The members of a share group read the same partitions.
+        let targets = self.group.target.values().filter(|_| self.group.is_share);
+        targets.map(|target| target.len()).max().unwrap_or_default()
+    }
+
+    fn heartbeat_growth(&self, request: &Heartbeat, existing: &Topics) -> usize {
         let joins = request.epoch == MemberEpoch::FIRST;
         let (topics, pattern) = (request.subscription.topics.as_ref(), request.subscription.pattern.as_ref());
         let is_unchanged = !joins && topics.is_none() && pattern.is_none() && request.rack.is_none();
@@ -166,7 +184,13 @@ impl ReplayedGroup {
             + request.rack.as_ref().or(known.and_then(|known| known.rack.as_ref())).map_or(0, String::len)
             + pattern.or(old.map(|old| &old.pattern)).map_or(0, String::len)
             + topics.or(old.map(|old| &old.topics)).map_or(0, of_topics);
-        let Some(known) = known else { return if joins { of_member(stated) } else { 0 } };
+        let Some(known) = known else {
+            return if joins {
+                of_member(stated) + self.partitions_added_by_join(topics, existing) * TARGETED_PARTITION
+            } else {
+                0
+            };
+        };
         // Other topics can have more partitions.
         let reads_more = topics.is_some_and(|topics| !topics.is_subset(&known.subscription.topics))
             || pattern.is_some_and(|pattern| !pattern.is_empty() && *pattern != known.subscription.pattern);
@@ -180,9 +204,11 @@ impl GroupShard {
         let nothing = ReplayedGroup::default();
         let entry = |id| self.groups.get(id).unwrap_or(&nothing);
         Some(match request {
-            Request::Heartbeat(heartbeat) => (&heartbeat.group, entry(&heartbeat.group).heartbeat_growth(heartbeat)),
+            Request::Heartbeat(heartbeat) => {
+                (&heartbeat.group, entry(&heartbeat.group).heartbeat_growth(heartbeat, &self.topics))
+            }
             Request::Share(id, ShareRequest::Heartbeat { heartbeat, .. }) => {
-                (id, entry(id).heartbeat_growth(heartbeat))
+                (id, entry(id).heartbeat_growth(heartbeat, &self.topics))
             }
             Request::Join(join) => (&join.group, self.join_growth(entry(&join.group), join)),
             Request::Sync(sync) => (&sync.group, self.sync_growth(sync)),

@@ -175,23 +175,22 @@ impl Group {
         Subscriptions::new(stated.collect(), |subscription| subscription.partition_counts(topics))
     }
 
-    /// Computes a target assignment for the current members and topics.
-    fn compute_target(&self, topics: &Topics) -> CopyOnWrite<Targets> {
+    /// Computes a target assignment for the current members.
+    fn compute_target(&self, subscribed: &Subscriptions, topics: &Topics) -> CopyOnWrite<Targets> {
         let current: Assignment =
             self.target.iter().map(|(id, target)| (id.clone(), BTreeSet::clone(target))).collect();
-        let subscribed = self.subscriptions(topics);
         let target = if self.is_share {
-            assign_shared(&subscribed, &current)
+            assign_shared(subscribed, &current)
         } else {
             let racks = self.members.iter().filter_map(|(id, member)| Some((id.clone(), member.rack.clone()?)));
-            self.assignor().assign(&subscribed, &current, &Racks::new(racks, topics))
+            self.assignor().assign(subscribed, &current, &Racks::new(racks, topics))
         };
         target.into_iter().map(|(id, target)| (id, Arc::new(target))).collect::<Targets>().into()
     }
 
     /// Begins a new epoch with a new target assignment, after a change of members or subscriptions.
-    pub(super) fn assign_after_member_change(&mut self, topics: &Topics) {
-        self.assign_in_next_epoch(topics, |id| topics.get(id).map_or(0, TopicInfo::partitions));
+    pub(super) fn assign_after_member_change(&mut self, subscribed: &Subscriptions, topics: &Topics) {
+        self.assign_in_next_epoch(subscribed, topics, |id| topics.get(id).map_or(0, TopicInfo::partitions));
     }
 
     /// Begins a new epoch with a new target assignment, after a change of topics. `before` are the topics before the
@@ -200,10 +199,14 @@ impl Group {
     ///
     /// A topic that a subscription matches only now did not exist when the group subscribed, so all its partitions
     /// count as added later.
-    pub(super) fn assign_after_topic_change(&mut self, before: Option<&Topics>, topics: &Topics) {
-        let mut targeted: BTreeMap<TopicId, u32> = BTreeMap::new();
-        self.targeted_partitions().iter().for_each(|tp| *targeted.entry(tp.topic).or_default() += 1);
-        self.assign_in_next_epoch(topics, |id| match before {
+    pub(super) fn assign_after_topic_change(
+        &mut self,
+        subscribed: &Subscriptions,
+        before: Option<&Topics>,
+        topics: &Topics,
+    ) {
+        let targeted = self.targeted_counts();
+        self.assign_in_next_epoch(subscribed, topics, |id| match before {
             Some(before) => before.get(id).map_or(0, TopicInfo::partitions),
             None if targeted.is_empty() => topics.get(id).map_or(0, TopicInfo::partitions),
             None => targeted.get(&id).copied().unwrap_or_default(),
@@ -212,9 +215,14 @@ impl Group {
 
     /// Begins a new epoch with a new target assignment. For a topic that the group has not read before, `partitions`
     /// returns the number of partitions that it had when the group began to read it.
-    fn assign_in_next_epoch(&mut self, topics: &Topics, partitions: impl Fn(TopicId) -> u32) {
+    fn assign_in_next_epoch(
+        &mut self,
+        subscribed: &Subscriptions,
+        topics: &Topics,
+        partitions: impl Fn(TopicId) -> u32,
+    ) {
         self.epoch += 1;
-        self.target = self.compute_target(topics);
+        self.target = self.compute_target(subscribed, topics);
         for tp in self.target.values().flat_map(|target| target.iter()) {
             self.first_partitions.entry(tp.topic).or_insert_with(|| partitions(tp.topic));
         }
@@ -235,16 +243,12 @@ impl Group {
             self.target.values().flat_map(|target| target.iter().map(|tp| tp.topic)).collect();
         let is_other = |id: &TopicId| before.is_none_or(|before| racks(before, *id) != racks(topics, *id));
         let has_racks = !self.is_share && self.members.values().any(|member| member.rack.is_some());
-        has_racks && targeted.iter().any(is_other) && self.compute_target(topics) != self.target
+        has_racks
+            && targeted.iter().any(is_other)
+            && self.compute_target(&self.subscriptions_within(topics, 0).0, topics) != self.target
     }
 
-    /// Returns whether the members are subscribed to other partitions than those in the target: topics have grown,
-    /// appeared or been deleted.
-    pub(super) fn has_other_partitions(&self, topics: &Topics) -> bool {
-        !self.subscriptions(topics).partitions().eq(self.targeted_partitions())
-    }
-
-    fn targeted_partitions(&self) -> BTreeSet<TopicPartition> {
+    pub(super) fn targeted_partitions(&self) -> BTreeSet<TopicPartition> {
         self.target.values().flat_map(|target| target.iter().copied()).collect()
     }
 }

@@ -101,7 +101,7 @@ impl GroupShard {
         }
         after.members.insert(member.clone(), Arc::new(next));
         if has_changed || (has_moved && after.has_better_target(None, &self.topics)) {
-            after.assign_after_member_change(&self.topics);
+            self.assign_after_member_change(now, &id, &mut after);
         }
         after.reconcile_classic_member(&member, &owned);
         let joined = after.members.get(&member).cloned();
