@@ -162,8 +162,24 @@ def slow_readers(node, topic):
     grpc_calls(node, lambda stub, _: read_slowly(stub.Read(request)), 300)
 
 
-def slow_workers(node, topic):
-    fill(node, topic, 16, 100_000, 64 * MIB)
+def readers_of_large_records(node, topic):
+    """Streams that begin together at an old record. Each of them must get it."""
+    fill(node, topic, 1, 20_000_000, 40 * MIB)
+    request = records_pb2.ReadRequest(topic=topic, start=records_pb2.ReadStart(earliest=True))
+
+    def read(_):
+        with grpc.insecure_channel(node.kafka, [("grpc.max_receive_message_length", -1)]) as channel:
+            assert any(response.records for response in records_pb2_grpc.RecordsStub(channel).Read(request, timeout=600))
+
+    in_parallel(read, 50)
+
+
+def workers_of_large_records(node, topic):
+    slow_workers(node, topic, value_bytes=3_500_000)
+
+
+def slow_workers(node, topic, value_bytes=100_000):
+    fill(node, topic, 16, value_bytes, 64 * MIB)
     for queue in range(10):
         command(node, "queue", "create", f"{topic}-{queue}", "--topic", topic, "--from", "beginning")
 
@@ -182,6 +198,8 @@ LOADS = [
     consumers_of_large_records,
     publishers_of_tiny_records,
     slow_readers,
+    readers_of_large_records,
     slow_workers,
+    workers_of_large_records,
     large_offsets,
 ]

@@ -36,6 +36,8 @@ pub struct FetchRequest {
     pub min_bytes: usize,
     /// The largest size of all records in the response. The first batch is returned even if it is larger.
     pub max_bytes: usize,
+    /// A first batch that is larger than this and than `max_bytes` is [withheld](FetchReply::withheld_bytes).
+    pub first_batch_bytes_max: usize,
     /// The location of the consumer. `None`: only the leaders of the partitions serve it.
     pub reader: Option<Reader>,
     /// The response also has the high watermark and log start of partitions without new records, unless they are idle.
@@ -69,6 +71,8 @@ pub struct Attempt {
     replayed_bytes_max: Option<usize>,
     /// The size of the records that were found in the cache.
     cached_bytes: usize,
+    /// The most bytes that the consumer takes, also as one batch.
+    accepted_bytes: usize,
 }
 
 /// The response to a fetch request.
@@ -77,6 +81,8 @@ pub struct FetchReply {
     pub partitions: Vec<FetchedPartition>,
     /// The memory of the records. The protocol keeps this, or a share of its own, until they are sent.
     pub share: ResponseShare,
+    /// The size of a batch that was left out because of [`FetchRequest::first_batch_bytes_max`], or 0.
+    pub withheld_bytes: usize,
 }
 
 /// The response for one partition.
@@ -121,7 +127,7 @@ impl RecordRequests {
         mut read: impl FnMut(usize, ReadBounds<'_>) -> Result<PartitionRead, PartitionError>,
     ) -> Attempt {
         let found = Vec::with_capacity(if request.with_empty { partitions.len() } else { 0 });
-        let mut attempt = Attempt { found, ..Attempt::default() };
+        let mut attempt = Attempt { found, accepted_bytes: request.accepted_bytes(), ..Attempt::default() };
         let mut available = 0;
         let mut bytes_left = request.max_bytes;
         let mut permissions = self.access.topics(&request.caller, Operation::Read);
@@ -190,6 +196,12 @@ fn available_bytes(from: &FetchFrom, bounds: ReadBounds<'_>, read: &PartitionRea
     if has_more { found.max(bounds.max_bytes) } else { found }
 }
 
+impl FetchRequest {
+    fn accepted_bytes(&self) -> usize {
+        self.first_batch_bytes_max.max(self.max_bytes)
+    }
+}
+
 impl From<CaughtUp> for Fetched {
     fn from(CaughtUp { high_watermark, last_stable, log_start, leader_epoch }: CaughtUp) -> Self {
         let aborted = Vec::new();
@@ -202,7 +214,7 @@ impl FetchReply {
     fn new(partitions: Vec<FetchedPartition>, mut share: ResponseShare) -> Self {
         let fetched = partitions.iter().filter_map(|partition| partition.result.as_ref().ok());
         share.set_bytes(fetched.flat_map(|fetched| &fetched.records).map(Bytes::len).sum());
-        Self { partitions, share }
+        Self { partitions, share, withheld_bytes: 0 }
     }
 }
 
@@ -210,7 +222,8 @@ impl Attempt {
     /// Returns the response, if no records are in files and `memory` has room. Otherwise returns the attempt, for
     /// [`RecordRequests::respond`].
     pub fn try_into_response(self, memory: &Arc<ConnectionMemory>) -> Result<FetchReply, Self> {
-        let share = if self.needs_read { None } else { memory.try_reserve(self.cached_bytes) };
+        let is_complete = !self.needs_read && self.cached_bytes <= self.accepted_bytes;
+        let share = if is_complete { memory.try_reserve(self.cached_bytes) } else { None };
         match share {
             Some(share) => Ok(self.into_response(share)),
             None => Err(self),

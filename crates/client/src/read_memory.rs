@@ -31,33 +31,58 @@ struct Shares {
 /// Chooses the sizes of the fetches on one stream, and reserves their memory before they are sent. Without that, all
 /// readers that begin together would find room, and then get their responses together.
 ///
-/// A fetch at the end of a log may wait for long, so it is small and reserves nothing.
+/// A fetch at the end of a log may wait for long, so it is small and reserves nothing. A broker withholds a batch that
+/// is larger than the fetch, and states its size. The next fetch waits for room, and reserves that size.
 #[derive(Default)]
 pub(crate) struct FetchSizer {
     /// The last response was large, so the next one is likely to come at once.
     is_behind: bool,
+    /// The size of a batch that was withheld, or 0.
+    withheld_bytes: usize,
 }
 
-/// The memory for the response to one fetch.
-#[derive(Default)]
-pub(crate) struct Reservation(Option<Charge<ShareOwner>>);
+/// The limits of one fetch, and the memory for its response.
+pub(crate) struct Reservation {
+    pub max_bytes: usize,
+    /// The limit for the first batch, which may be larger than `max_bytes`. 0: there is none.
+    pub first_batch_bytes_max: usize,
+    /// The fetch must not wait at the broker, because it holds much memory, and its batch may be gone.
+    pub is_for_withheld_batch: bool,
+    charge: Option<Charge<ShareOwner>>,
+}
 
 impl FetchSizer {
-    /// Returns the bytes for which the next fetch may ask, of the `wanted` ones.
-    pub fn reserve(&self, memory: &ReadMemory, wanted: usize) -> (usize, Reservation) {
-        match &memory.0 {
-            None => (wanted, Reservation(None)),
-            Some(shares) if self.is_behind && shares.fetched.has_room(wanted) => {
-                (wanted, Reservation(Some(shares.fetched.charge(wanted))))
-            }
-            Some(_) => (wanted.min(SMALL_BYTES), Reservation(None)),
-        }
+    /// Returns whether the next fetch has to wait until [`ReadMemory::can_fetch`].
+    pub fn needs_room(&self) -> bool {
+        self.withheld_bytes > 0
     }
 
-    /// Notes the bytes of the batches in a response. One that the limit has cut has at least half of them, or the next
-    /// one has.
-    pub fn note_response(&mut self, bytes: usize) {
+    /// Returns the limits of the next fetch, which wants so many bytes.
+    pub fn reserve(&self, memory: &ReadMemory, wanted: usize) -> Reservation {
+        let small = wanted.min(SMALL_BYTES);
+        let (max_bytes, first_batch_bytes_max, charge) = match memory.0.as_ref().map(|shares| &shares.fetched) {
+            None => (wanted, 0, None),
+            // A wait for the batch's whole size could last forever while smaller ones come and go.
+            Some(share) if self.needs_room() && share.has_room(1) => {
+                let bytes = self.withheld_bytes.max(wanted);
+                (wanted, bytes, Some(share.charge(bytes)))
+            }
+            Some(share) if self.is_behind && share.has_room(wanted) => (wanted, wanted, Some(share.charge(wanted))),
+            Some(_) => (small, SMALL_BYTES, None),
+        };
+        let is_for_withheld_batch = self.needs_room() && charge.is_some();
+        Reservation { max_bytes, first_batch_bytes_max, is_for_withheld_batch, charge }
+    }
+
+    /// Notes the `bytes` of the batches in a response. One that the limit has cut has at least half of them, or the
+    /// next one has.
+    ///
+    /// The fetch for a withheld batch may get the small batches of another partition. The next one then tries again.
+    pub fn note_response(&mut self, reserved: &Reservation, bytes: usize, withheld_bytes: usize) {
         self.is_behind = bytes >= SMALL_BYTES / 2;
+        if withheld_bytes > 0 || (reserved.is_for_withheld_batch && (bytes == 0 || bytes >= self.withheld_bytes)) {
+            self.withheld_bytes = withheld_bytes;
+        }
     }
 }
 
@@ -92,9 +117,9 @@ impl ReadMemory {
         }
     }
 
-    /// Returns whether a response with so many bytes of batches can be kept.
+    /// Returns whether a response with so many bytes of batches can be kept. Brokers of release 0.7 withhold no batch.
     pub fn admits_fetched(&self, bytes: usize, reserved: Reservation) -> bool {
-        bytes <= SMALL_BYTES || reserved.0.is_some() || self.can_fetch()
+        bytes <= SMALL_BYTES || reserved.charge.is_some() || self.can_fetch()
     }
 
     /// Charges the batches of a response until they are dropped.
@@ -130,18 +155,36 @@ mod tests {
 
     use super::*;
 
+    fn memory() -> ReadMemory {
+        let [fetched, decoded] = [4 << 20; 2].map(|bytes| FairBytes::new(bytes).share(ShareOwner::Address(None)));
+        ReadMemory::new(fetched, decoded)
+    }
+
     #[test]
     fn only_readers_that_are_behind_get_large_fetches_and_only_as_many_as_fit() {
-        let [fetched, decoded] = [4 << 20; 2].map(|bytes| FairBytes::new(bytes).share(ShareOwner::Address(None)));
-        let (memory, mut sizer) = (ReadMemory::new(fetched, decoded), FetchSizer::default());
-        assert_eq!(sizer.reserve(&memory, 1 << 20).0, SMALL_BYTES);
-        assert_eq!(sizer.reserve(&ReadMemory::default(), 1 << 20).0, 1 << 20);
-        sizer.note_response(SMALL_BYTES);
-        let fetches: Vec<_> = (0..4).map(|_| sizer.reserve(&memory, 1 << 20)).collect();
-        assert_eq!(Vec::from_iter(fetches.iter().map(|(bytes, _)| *bytes)), [1 << 20, 1 << 20, 1 << 20, SMALL_BYTES]);
-        drop(fetches);
-        assert_eq!(sizer.reserve(&memory, 1 << 20).0, 1 << 20);
-        sizer.note_response(100);
-        assert_eq!(sizer.reserve(&memory, 1 << 20).0, SMALL_BYTES);
+        let (memory, mut sizer) = (memory(), FetchSizer::default());
+        let small = sizer.reserve(&memory, 1 << 20);
+        assert_eq!(small.max_bytes, SMALL_BYTES);
+        assert_eq!(sizer.reserve(&ReadMemory::default(), 1 << 20).max_bytes, 1 << 20);
+        sizer.note_response(&small, SMALL_BYTES, 0);
+        let fetches = [(); 4].map(|()| sizer.reserve(&memory, 1 << 20));
+        assert_eq!(fetches.map(|fetch| fetch.max_bytes), [1 << 20, 1 << 20, 1 << 20, SMALL_BYTES]);
+        assert_eq!(sizer.reserve(&memory, 1 << 20).max_bytes, 1 << 20);
+        sizer.note_response(&small, 100, 0);
+        assert_eq!(sizer.reserve(&memory, 1 << 20).max_bytes, SMALL_BYTES);
+    }
+
+    #[test]
+    fn a_withheld_batch_beyond_the_budget_is_reserved_by_one_reader_at_a_time_until_it_arrives() {
+        const LARGE: usize = 20 << 20;
+        let (memory, mut sizer) = (memory(), FetchSizer::default());
+        sizer.note_response(&sizer.reserve(&memory, 1 << 20), 0, LARGE);
+        let [first, second] = [(); 2].map(|()| sizer.reserve(&memory, 1 << 20));
+        assert_eq!([first.first_batch_bytes_max, second.first_batch_bytes_max], [LARGE, SMALL_BYTES]);
+        sizer.note_response(&second, 0, 0);
+        sizer.note_response(&first, 100, 0);
+        assert!(sizer.needs_room(), "neither response had the batch");
+        sizer.note_response(&first, LARGE, 0);
+        assert!(!sizer.needs_room());
     }
 }

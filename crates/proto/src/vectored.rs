@@ -259,7 +259,7 @@ mod tests {
             let head = ShareResponse { request_id: 99, ..ShareResponse::default() };
             let mut encoded = VectoredMessage::encode(&head);
             encoded.nested_field(4, nested);
-            let result = Some(share_response::Result::Fetched(ShareFetched { partitions }));
+            let result = Some(share_response::Result::Fetched(ShareFetched { partitions, withheld_bytes: 0 }));
             let expected = ShareResponse { result, ..head };
             assert_eq!(encoded.encoded_len(), expected.encoded_len());
             let wire: Vec<u8> = encoded.into_frames().into_iter().flatten().collect();

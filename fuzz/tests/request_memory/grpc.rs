@@ -1,5 +1,7 @@
 //! Inflates the requests of all gRPC calls for clients, by their descriptors.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use highwater_proto::v1::admin_client::AdminClient;
 use highwater_proto::{CLIENT_DESCRIPTORS, REQUEST_ELEMENTS_MAX, REQUEST_NUMBERS_MAX, v1};
@@ -14,6 +16,7 @@ use tonic::transport::Channel;
 
 use crate::inflation::{Elements, Field, Inflation, find_excesses};
 use crate::node::{Permissions, TestNode};
+use crate::state::{BYTES_PER_REPEAT_MAX, NodeWithState, REPEATS};
 
 /// The last sizes leave room for the elements of the other lists.
 const MARGIN: usize = 100;
@@ -47,12 +50,17 @@ fn fields_of(message: &MessageDescriptor, parent: &str) -> Vec<Field> {
 struct Encoder<'a> {
     inflation: Inflation<'a>,
     node: &'a TestNode,
+    /// The request has only this field, and the one that is inflated. `None`: it has all fields.
+    only: Option<&'a str>,
 }
 
 impl Encoder<'_> {
     /// Encodes a message. `index` is that of the element of the inflated list that the message is in.
     fn message(&self, message: &MessageDescriptor, parent: &str, index: usize) -> Vec<u8> {
         let mut fields: Vec<_> = message.fields().map(|field| (format!("{parent}{}.", field.name()), field)).collect();
+        if let Some(only) = self.only.filter(|_| parent.is_empty()) {
+            fields.retain(|(path, _)| path == only || self.inflation.is_within(path));
+        }
         // The last field of a oneof counts. That is the inflated one, or else the one that is declared first.
         fields.reverse();
         fields.sort_by_key(|(path, _)| self.inflation.is_within(path));
@@ -109,17 +117,21 @@ pub fn connect(node: &TestNode) -> Channel {
     Channel::from_shared(format!("http://127.0.0.1:{}", node.port)).unwrap().connect_lazy()
 }
 
-/// Sends one message, and waits for the first bytes of a response or for the status.
-pub async fn call(mut channel: Channel, path: String, message: Vec<u8>) -> Result<(), Status> {
+/// Sends one message, and waits for the first bytes of a response or for the status. Returns the size of that response.
+pub async fn call(mut channel: Channel, path: String, message: Vec<u8>) -> Result<usize, Status> {
     let framed = Bytes::from([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat());
     let request = http::Request::post(path).header("content-type", "application/grpc");
     std::future::poll_fn(|cx| channel.poll_ready(cx)).await.unwrap();
     let response = channel.call(request.body(Body::new(Full::new(framed))).unwrap()).await.unwrap();
-    let status = match Status::from_header_map(response.headers()) {
-        Some(status) => Some(status),
-        None => response.into_body().frame().await.unwrap()?.trailers_ref().and_then(Status::from_header_map),
+    let (status, size) = match Status::from_header_map(response.headers()) {
+        Some(status) => (Some(status), 0),
+        None => {
+            let frame = response.into_body().frame().await.unwrap()?;
+            let size = frame.data_ref().map_or(0, |data| u32::from_be_bytes(data[1..5].try_into().unwrap()));
+            (frame.trailers_ref().and_then(Status::from_header_map), size as usize)
+        }
     };
-    status.filter(|status| status.code() != tonic::Code::Ok).map_or(Ok(()), Err)
+    status.filter(|status| status.code() != tonic::Code::Ok).map_or(Ok(size), Err)
 }
 
 fn send(
@@ -127,8 +139,8 @@ fn send(
     channel: &Channel,
     method: &MethodDescriptor,
     inflation: Inflation,
-) -> (Result<(), Status>, usize) {
-    let message = Encoder { inflation, node }.message(&method.input(), "", 0);
+) -> (Result<usize, Status>, usize) {
+    let message = Encoder { inflation, node, only: None }.message(&method.input(), "", 0);
     node.serve(call(channel.clone(), format!("/{}/{}", method.parent_service().full_name(), method.name()), message))
 }
 
@@ -155,6 +167,48 @@ fn inflated_requests_stay_within_the_budget() {
 #[test]
 fn inflated_requests_without_permission_stay_within_the_budget() {
     check_all_calls(Permissions::None);
+}
+
+/// The requests of [`Encoder`] fill every field, which many calls reject. So the list is also sent with only one other
+/// field, or with none.
+#[test]
+fn a_repeated_item_does_not_repeat_its_state_in_the_response() {
+    let state = NodeWithState::start();
+    let (node, channel) = (&state.node, connect(&state.node));
+    let (mut excesses, mut with_state) = (Vec::new(), BTreeSet::new());
+    let mut methods = methods();
+    let reads = ["Describe", "List", "Get", "Fetch", "Watch"];
+    methods.sort_by_key(|method| {
+        (method.name() == "DeleteTopic", !reads.iter().any(|verb| method.name().starts_with(verb)))
+    });
+    for method in methods {
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        for list in fields_of(&method.input(), "").iter().filter(|field| field.is_list()) {
+            let top: Vec<_> = method.input().fields().map(|field| format!("{}.", field.name())).collect();
+            let alone = top.iter().map(|other| Some(other.as_str()));
+            for (other, elements) in alone.chain([None]).flat_map(|it| [(it, Elements::Equal), (it, Elements::Empty)]) {
+                let [once, repeated] = [1, 1 + REPEATS].map(|length| {
+                    if method.name() == "DeleteAcls" {
+                        state.restore_acls();
+                    }
+                    let inflation = Inflation { list: Some((&list.path, length)), elements, string: None };
+                    let message = Encoder { inflation, node, only: other }.message(&method.input(), "", 0);
+                    node.serve(call(channel.clone(), path.clone(), message)).0.unwrap_or_default()
+                });
+                with_state.extend((once > BYTES_PER_REPEAT_MAX).then(|| method.name().to_owned()));
+                if repeated.saturating_sub(once) > REPEATS * BYTES_PER_REPEAT_MAX {
+                    excesses.push(format!(
+                        "{} {} with {other:?}: {once} to {repeated} bytes",
+                        method.name(),
+                        list.path
+                    ));
+                }
+            }
+        }
+    }
+    assert!(excesses.is_empty(), "{excesses:#?}");
+    let expected = ["GetMetadata", "FetchOffsets", "Fetch", "DescribeProducers", "DeleteAcls"];
+    assert!(expected.iter().all(|name| with_state.contains(*name)), "only these responses had state: {with_state:?}");
 }
 
 #[test]

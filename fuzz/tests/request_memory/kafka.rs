@@ -1,5 +1,7 @@
 //! Inflates the requests of all APIs of Kafka's protocol, by their layouts.
 
+use std::collections::BTreeSet;
+
 use highwater_fuzz::kafka::{request, with_lengths};
 use highwater_kafka_client::layout::{self, ELEMENTS_MAX, FieldType};
 use highwater_kafka_server::{SUPPORTED, request_layout};
@@ -9,6 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::inflation::{Elements, Field, Inflation, find_excesses};
 use crate::node::{Permissions, TestNode};
+use crate::state::{BYTES_PER_REPEAT_MAX, NodeWithState, REPEATS};
 
 /// The sizes leave room for the elements of the other lists.
 const LIST_SIZES: [usize; 3] = [500, 9900, ELEMENTS_MAX - 100];
@@ -137,7 +140,7 @@ fn check_all_apis(permissions: Permissions) {
     let mut node = TestNode::start(permissions);
     let mut excesses = Vec::new();
     for api in SUPPORTED {
-        for version in std::collections::BTreeSet::from([api.first, api.last]) {
+        for version in BTreeSet::from([api.first, api.last]) {
             let fields = fields_of(request_layout(api.key).unwrap().fields, version, "");
             let found = find_excesses(&fields, |inflation| send(&node, api.key, version, inflation).1);
             excesses.extend(found.iter().map(|excess| format!("API {} version {version}: {excess}", api.key)));
@@ -162,13 +165,15 @@ fn inflated_requests_without_permission_stay_within_the_budget() {
 /// A repeated item may get an error message of its own, but no second copy of what the cluster stores about it.
 #[test]
 fn a_repeated_item_does_not_repeat_its_state_in_the_response() {
-    const REPEATS: usize = 100;
-    const BYTES_PER_REPEAT_MAX: i32 = 500;
-    let node = TestNode::start(Permissions::All);
-    node.add_producers(20);
-    let mut excesses = Vec::new();
+    const DESCRIBE_TRANSACTIONS: i16 = 65;
+    let state = NodeWithState::start();
+    let (node, mut excesses, mut with_state) = (&state.node, Vec::new(), BTreeSet::new());
     for api in SUPPORTED.iter().filter(|api| !CHANGING_APIS.contains(&api.key)) {
-        for version in std::collections::BTreeSet::from([api.first, api.last]) {
+        if api.key == DESCRIBE_TRANSACTIONS {
+            // InitProducerId has aborted the first one.
+            state.open_transaction();
+        }
+        for version in BTreeSet::from([api.first, api.last]) {
             let fields = fields_of(request_layout(api.key).unwrap().fields, version, "");
             let lists = || fields.iter().filter(|field| field.is_list()).map(|field| field.path.as_str());
             for list in lists() {
@@ -176,9 +181,10 @@ fn a_repeated_item_does_not_repeat_its_state_in_the_response() {
                 for null_list in inner.map(Some).chain([None]) {
                     let [once, repeated] = [1, 1 + REPEATS].map(|length| {
                         let inflation = Inflation { list: Some((list, length)), ..Inflation::default() };
-                        send_with_null(&node, (api.key, version), inflation, null_list).0.unwrap_or_default()
+                        send_with_null(node, (api.key, version), inflation, null_list).0.unwrap_or_default() as usize
                     });
-                    if repeated - once > REPEATS as i32 * BYTES_PER_REPEAT_MAX {
+                    with_state.extend((once > BYTES_PER_REPEAT_MAX).then_some(api.key));
+                    if repeated.saturating_sub(once) > REPEATS * BYTES_PER_REPEAT_MAX {
                         excesses.push(format!("API {} version {version}, {list}: {once} to {repeated} bytes", api.key));
                     }
                 }
@@ -186,6 +192,8 @@ fn a_repeated_item_does_not_repeat_its_state_in_the_response() {
         }
     }
     assert!(excesses.is_empty(), "{excesses:#?}");
+    // Metadata, OffsetFetch, DescribeConfigs, DescribeProducers, DescribeTransactions and ConsumerGroupDescribe.
+    assert!(with_state.is_superset(&[3, 9, 32, 61, 65, 69].into()), "only these responses had state: {with_state:?}");
 }
 
 /// Kafka's protocol has no response for a request that is not decoded. The broker's log names the limit.

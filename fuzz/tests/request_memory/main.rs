@@ -7,3 +7,4 @@ mod inflation;
 mod kafka;
 mod node;
 mod records;
+mod state;

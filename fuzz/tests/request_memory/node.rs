@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use highwater_broker::BrokerConfig;
 use highwater_client::{
-    Client, ErrorCode, LeaderEpoch, NewTopic, Offset, OffsetToCommit, PartitionId, Position, ProducerConfig,
-    ProducerRecord, TopicId,
+    Client, ErrorCode, LeaderEpoch, NewTopic, Offset, OffsetToCommit, PartitionId, Position, TopicId,
 };
 use highwater_controller::{ControllerConfig, MemStore};
 use highwater_env::Env;
@@ -38,9 +37,13 @@ pub struct TestNode {
 
 impl TestNode {
     pub fn start(permissions: Permissions) -> Self {
+        Self::start_with(permissions, |_| {})
+    }
+
+    pub fn start_with(permissions: Permissions, adjust: fn(&mut BrokerConfig)) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let clients = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let node = runtime.block_on(Node::start(setup(permissions))).unwrap();
+        let node = runtime.block_on(Node::start(setup(permissions, adjust))).unwrap();
         let api = node.broker_api().unwrap();
         let mut images = api.link.subscribe();
         let unfenced = images.wait_for(|image| image.broker(api.config.settings.id).is_some_and(|me| !me.fenced));
@@ -76,17 +79,6 @@ impl TestNode {
         self.topic_id = self.serve(create).0;
     }
 
-    /// Lets so many idempotent producers write to the first partition of [`NAME`].
-    pub fn add_producers(&self, count: usize) {
-        let client = self.connect();
-        self.serve(async move {
-            for _ in 0..count {
-                let producer = client.producer(ProducerConfig::default()).unwrap();
-                producer.send(ProducerRecord::new(NAME).partition(0).value("v")).await.unwrap().await.unwrap();
-            }
-        });
-    }
-
     pub fn connect(&self) -> Client {
         self.serve(Client::connect(format!("127.0.0.1:{}", self.port))).0.unwrap()
     }
@@ -104,7 +96,7 @@ impl TestNode {
     }
 }
 
-fn setup(permissions: Permissions) -> NodeSetup {
+fn setup(permissions: Permissions, adjust: fn(&mut BrokerConfig)) -> NodeSetup {
     let mut controller = ControllerConfig::default();
     controller.settings.voters.0.insert(controller.settings.id, controller.settings.listen.clone());
     controller.settings.default_replication_factor = 1;
@@ -123,6 +115,7 @@ fn setup(permissions: Permissions) -> NodeSetup {
     if permissions == Permissions::None {
         broker.security.super_users = vec!["User:admin".parse().unwrap()];
     }
+    adjust(&mut broker);
     let store = Arc::new(MemStore::new(Duration::ZERO));
     NodeSetup {
         env: Env::real(),

@@ -1,11 +1,11 @@
-//! Reads batches of a few hundred bytes that take 4 MiB each once they are decompressed.
+//! Reads large batches, most of which have a few hundred bytes until they are decompressed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
-use highwater_client::{ConsumerConfig, GroupAlteration, Offset, PartitionId, StartAt, TimestampMs};
+use highwater_client::{ConsumerConfig, GroupAlteration, Offset, PartitionId, StartAt, TimestampMs, TopicAlteration};
 use highwater_env::Env;
 use highwater_proto::v1::records_client::RecordsClient;
 use highwater_proto::{topic_id_bytes, v1};
@@ -28,13 +28,19 @@ fn node_with_batches() -> TestNode {
 /// Starts a node whose partitions have one batch each, with two records.
 fn node_with(compression: Compression, first: &[u8], second: &[u8]) -> TestNode {
     let node = TestNode::start(Permissions::All);
+    produce(&node, PARTITIONS, compression, &[first, second]);
+    node
+}
+
+/// Writes one batch to each of the first `partitions`.
+fn produce(node: &TestNode, partitions: u32, compression: Compression, values: &[&[u8]]) {
     let mut batch = BatchBuilder::new(compression, None);
-    for value in [first, second] {
+    for &value in values {
         batch.append(TimestampMs::new(Env::real().clock.now_ms()), None, Some(value), &[]).unwrap();
     }
     let records = batch.build().unwrap();
-    let channel = grpc::connect(&node);
-    for partition in 0..PARTITIONS {
+    let channel = grpc::connect(node);
+    for partition in 0..partitions {
         let topic_id = topic_id_bytes(node.topic_id);
         let partitions = vec![v1::ProducePartition { topic_id, partition, leader_epoch: -1, records: records.clone() }];
         let request =
@@ -42,7 +48,6 @@ fn node_with(compression: Compression, first: &[u8], second: &[u8]) -> TestNode 
         let produce = grpc::call(channel.clone(), "/highwater.v1.Data/Produce".to_owned(), request.encode_to_vec());
         node.serve(produce).0.unwrap();
     }
-    node
 }
 
 #[test]
@@ -135,15 +140,11 @@ fn fetched_batches_of_one_user_share_a_budget() {
     assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
 }
 
-#[test]
-fn workers_of_one_user_share_a_budget() {
-    /// The leader of the queues has a cache of 128 MiB, and the state of 3,072 share partitions. Without a budget, the
-    /// workers would add 384 MiB for their records and responses.
-    const WITH_CACHE_MAX: usize = 300 << 20;
-    let node = node_with_batches();
+/// Starts one worker for each of `count` queues at once. Returns the memory until each has got a record.
+fn take_one_record_from_each_queue(node: &TestNode, count: u32) -> usize {
     let admin = node.connect().admin();
     let work = |queue: u32| {
-        let mut client = RecordsClient::new(grpc::connect(&node)).max_decoding_message_size(usize::MAX);
+        let mut client = RecordsClient::new(grpc::connect(node)).max_decoding_message_size(usize::MAX);
         let admin = admin.clone();
         async move {
             let group_id = format!("queue-{queue}");
@@ -157,8 +158,53 @@ fn workers_of_one_user_share_a_budget() {
             responses
         }
     };
-    let (_, peak) = node.serve(join_all((0..48).map(work)));
+    node.serve(join_all((0..count).map(work))).1
+}
+
+#[test]
+fn workers_of_one_user_share_a_budget() {
+    /// The leader of the queues has a cache of 128 MiB, and the state of 3,072 share partitions. Without a budget, the
+    /// workers would add 384 MiB for their records and responses.
+    const WITH_CACHE_MAX: usize = 300 << 20;
+    let node = node_with_batches();
+    let peak = take_one_record_from_each_queue(&node, 48);
     assert!(peak <= WITH_CACHE_MAX, "{} MiB", peak >> 20);
+}
+
+/// Starts a node with one record that is larger than a user's share of the gateway's budget.
+fn node_with_large_record() -> TestNode {
+    let node = TestNode::start_with(Permissions::All, |broker| {
+        broker.gateway.read_bytes_max = 4 << 20;
+        broker.limits.share_batch_bytes_max = 4 << 20;
+        broker.limits.large_batch_bytes_max = 4 << 20;
+    });
+    let admin = node.connect().admin();
+    let larger = TopicAlteration::new().set("max.message.bytes", "8000000");
+    node.serve(async move { admin.alter_topic(NAME, larger).await }).0.unwrap();
+    produce(&node, 1, Compression::None, &[&vec![0; 6 << 20]]);
+    node
+}
+
+#[test]
+fn readers_that_begin_together_at_a_large_record_get_it_in_turns() {
+    let node = node_with_large_record();
+    let read = |_| {
+        let mut client = RecordsClient::new(grpc::connect(&node)).max_decoding_message_size(usize::MAX);
+        async move {
+            let partitions = vec![v1::PartitionStart::default()];
+            let request = v1::ReadRequest { topic: NAME.to_owned(), partitions, follow: true, ..Default::default() };
+            let mut responses = client.read(request).await.unwrap().into_inner();
+            while responses.message().await.unwrap().unwrap().records.is_empty() {}
+        }
+    };
+    let (_, peak) = node.serve(join_all((0..40).map(read)));
+    assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
+}
+
+#[test]
+fn workers_that_begin_together_at_a_large_record_get_it_in_turns() {
+    let peak = take_one_record_from_each_queue(&node_with_large_record(), 30);
+    assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
 }
 
 #[test]

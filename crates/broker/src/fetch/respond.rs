@@ -8,14 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use highwater_limits::Charge;
 use highwater_replica::FetchTrace;
 use highwater_replica::partition::{FetchFrom, MISSING_FILE_PAUSE, PartitionError, PartitionRead};
+use highwater_security::ShareOwner;
 use highwater_storage::{ReadError, ReadPlan};
 use highwater_transport::{ConnectionMemory, ResponseShare, SMALL_RESPONSE_BYTES};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::{Attempt, FetchReply, FetchRequest, Fetched, FetchedPartition};
+use crate::access::Caller;
 use crate::records::RecordRequests;
 
 /// The least that is reserved for a response from files, because its first batch may be larger than the request allows.
@@ -66,6 +69,9 @@ impl RecordRequests {
             outcome = self.read_within_budgets(request, self.fetch(request, &partitions), memory).await;
         }
         let Some((partitions, Obstacle::LargeBatch(bytes))) = outcome.incomplete.take() else { return outcome.reply };
+        if bytes > request.accepted_bytes() {
+            return FetchReply { withheld_bytes: bytes, ..outcome.reply };
+        }
         drop(outcome);
         self.read_large_batch(request, &partitions, bytes, memory).await
     }
@@ -115,21 +121,31 @@ impl RecordRequests {
         bytes: usize,
         memory: &Arc<ConnectionMemory>,
     ) -> FetchReply {
-        let budget = self.large_batch_memory.share(request.caller.share_owner());
-        // A wait for the batch's whole size could last forever while smaller ones come and go.
-        if !budget.has_room(1) {
-            memory.note_shortage();
-            if timeout(LARGE_BATCH_WAIT, budget.wait_for_room(1)).await.is_err() {
-                return self.read_small(request, partitions, memory.empty_share(), SMALL_RESPONSE_BYTES).await.reply;
-            }
-        }
-        let charge = budget.charge(bytes);
+        let Some(charge) = self.reserve_large_batch(&request.caller, bytes, memory).await else {
+            return self.read_small(request, partitions, memory.empty_share(), SMALL_RESPONSE_BYTES).await.reply;
+        };
         let mut reply = self.read_small(request, partitions, memory.empty_share(), bytes).await.reply;
         let fetched = reply.partitions.iter_mut().filter_map(|partition| partition.result.as_mut().ok());
         if let Some(batch) = fetched.flat_map(|fetched| &mut fetched.records).max_by_key(|piece| piece.len()) {
             *batch = charge.attach(std::mem::take(batch));
         }
         reply
+    }
+
+    /// Charges the caller's user for a large batch, once its share has room. `None`: it had none in time.
+    pub(crate) async fn reserve_large_batch(
+        &self,
+        caller: &Caller,
+        bytes: usize,
+        memory: &ConnectionMemory,
+    ) -> Option<Charge<ShareOwner>> {
+        let budget = self.large_batch_memory.share(caller.share_owner());
+        // A wait for the batch's whole size could last forever while smaller ones come and go.
+        if !budget.has_room(1) {
+            memory.note_shortage();
+            timeout(LARGE_BATCH_WAIT, budget.wait_for_room(1)).await.ok()?;
+        }
+        Some(budget.charge(bytes))
     }
 
     /// Waits until the read budget has room for the old records of `attempt`.
@@ -157,6 +173,7 @@ impl RecordRequests {
         share: ResponseShare,
         reserved_bytes: usize,
     ) -> ReadOutcome {
+        let reserved_bytes = reserved_bytes.min(attempt.accepted_bytes);
         if !attempt.needs_read && attempt.cached_bytes <= reserved_bytes {
             return ReadOutcome { reply: attempt.into_response(share), incomplete: None };
         }

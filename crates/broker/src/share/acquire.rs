@@ -8,8 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use highwater_coordination::Now;
 use highwater_coordination::share::{LockId, RedriveError, SaveNumber};
+use highwater_limits::Charge;
 use highwater_record::{HEADER_LEN, IndexedBatch};
 use highwater_replica::partition::PartitionError;
+use highwater_security::ShareOwner;
 use highwater_types::share::{AcquiredRange, Intervention};
 use highwater_types::{ErrorCode, IsolationLevel, Offset, RequestError};
 use tokio::time::Instant;
@@ -28,8 +30,11 @@ const READS_MAX: usize = 4;
 pub(super) struct ResponseRoom {
     pub records: usize,
     pub bytes: usize,
-    /// The response has no record yet, so the next one is taken whatever its size.
+    /// The response has no record yet, so the next one may have up to `first_bytes`.
     pub is_empty: bool,
+    pub first_bytes: usize,
+    /// The size of a first record that did not fit, or 0.
+    pub withheld_bytes: usize,
 }
 
 /// Locked records that have not gone to their member yet. Dropping this takes them back.
@@ -98,6 +103,8 @@ impl LedSharePartition {
     }
 
     async fn read_into_cache(&self, offset: Offset, isolation: IsolationLevel) -> Result<(), RequestError> {
+        // The read may wait for long. Its result would replace the batches anyway.
+        self.update(|loaded| loaded.batches.drop_if_memory_is_short());
         let (spans, error) = match self.read(offset, isolation, None).await {
             Ok(spans) => (spans, None),
             Err(error) => (Vec::new(), Some(error)),
@@ -254,10 +261,15 @@ impl Loaded {
             let mut fits = |offset: Offset| {
                 let bytes = batch.record_bytes(offset).map(|bytes| bytes + std::mem::take(&mut header_bytes));
                 let Some(bytes) = bytes.filter(|bytes| room.is_empty || *bytes <= room.bytes) else { return false };
+                if bytes > room.bytes.max(room.first_bytes) {
+                    room.withheld_bytes = bytes;
+                    return false;
+                }
                 *room = ResponseRoom {
                     records: room.records - 1,
                     bytes: room.bytes.saturating_sub(bytes),
                     is_empty: false,
+                    ..*room
                 };
                 true
             };
@@ -277,6 +289,13 @@ impl Loaded {
 impl Acquisition {
     pub fn bytes(&self) -> usize {
         self.batches.iter().map(Bytes::len).sum()
+    }
+
+    /// Keeps `charge` until the first batch is sent.
+    pub fn attach(&mut self, charge: Charge<ShareOwner>) {
+        if let Some(batch) = self.batches.first_mut() {
+            *batch = charge.attach(std::mem::take(batch));
+        }
     }
 
     /// Waits until the lock is saved. Only then may the records go to their member.

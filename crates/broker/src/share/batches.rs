@@ -143,6 +143,12 @@ impl Drop for ReadReservation<'_> {
     }
 }
 
+enum ReadOutcome {
+    Spans(Vec<Span>),
+    /// The first batch has so many bytes, and was not read.
+    LargeBatch(usize),
+}
+
 impl LedSharePartition {
     /// Reads committed batches. The first span has `offset`. Returns none if the log can't be read there now, but may
     /// be later: behind an open transaction, at a new leader, while files are replaced, or, without a `download_wait`,
@@ -153,6 +159,27 @@ impl LedSharePartition {
         isolation: IsolationLevel,
         download_wait: Option<Duration>,
     ) -> Result<Vec<Span>, PartitionError> {
+        let mut large = None;
+        loop {
+            let batch_bytes = large.as_ref().map(|(bytes, _)| *bytes);
+            match self.read_within(offset, isolation, download_wait, batch_bytes).await? {
+                ReadOutcome::Spans(spans) => return Ok(spans),
+                ReadOutcome::LargeBatch(bytes) => {
+                    drop(large.take());
+                    large = Some((bytes, self.shares.large_reads.acquire(bytes).await));
+                }
+            }
+        }
+    }
+
+    /// Does the work of [`Self::read`], unless the first batch is larger than an ordinary read and than `batch_bytes`.
+    async fn read_within(
+        &self,
+        offset: Offset,
+        isolation: IsolationLevel,
+        download_wait: Option<Duration>,
+        batch_bytes: Option<usize>,
+    ) -> Result<ReadOutcome, PartitionError> {
         let reserved = ReadReservation::new(&self.shares.cached_bytes, self.shares.limits.share_batch_bytes_max);
         let from = FetchFrom {
             partition: self.partition.tp(),
@@ -168,17 +195,21 @@ impl LedSharePartition {
             Some(timeout) => self.partition.fetch_with_download(&from, bounds, timeout).await,
             None => self.partition.fetch(&from, bounds, None),
         };
-        let read = match read {
-            Err(PartitionError::OffsetOutOfRange { .. } | PartitionError::OffsetNotAvailable) => return Ok(Vec::new()),
+        let mut read = match read {
+            Err(PartitionError::OffsetOutOfRange { .. } | PartitionError::OffsetNotAvailable) => {
+                return Ok(ReadOutcome::Spans(Vec::new()));
+            }
             read => read?,
         };
+        read.records.limit_first_batch(batch_bytes.unwrap_or(reserved.bytes));
         let budget = &self.shares.records.read_budget;
         let _permit = if read.records.is_replay() { budget.acquire(reserved.bytes).await } else { None };
         let pieces = match read.records.read_for_consumer().await {
             Ok(pieces) => pieces,
+            Err(ReadError::LargeBatch(bytes)) => return Ok(ReadOutcome::LargeBatch(bytes)),
             Err(ReadError::Gone) => {
                 self.partition.note_missing_file();
-                return Ok(Vec::new());
+                return Ok(ReadOutcome::Spans(Vec::new()));
             }
             Err(ReadError::Corrupt(range)) => {
                 self.partition.note_corruption(range);
@@ -195,11 +226,11 @@ impl LedSharePartition {
                 (memory, first) = (memory + span.memory_bytes(), span.next);
                 spans.push(span);
                 if memory >= READ_MEMORY_MAX {
-                    return Ok(spans);
+                    return Ok(ReadOutcome::Spans(spans));
                 }
             }
         }
-        Ok(spans)
+        Ok(ReadOutcome::Spans(spans))
     }
 
     /// Returns the span of a batch, which begins at `first` at the latest.

@@ -28,6 +28,16 @@ const BRIEF_WAIT_MIN: Duration = Duration::from_millis(10);
 struct Attempt {
     acquired: Vec<(TopicPartition, Acquisition)>,
     errors: Vec<(TopicPartition, RequestError)>,
+    /// The attempt has stopped at this record, and has acquired none.
+    withheld: Option<LargeRecord>,
+}
+
+/// A record that is larger than the memory that a response has reserved.
+#[derive(Clone, Copy)]
+struct LargeRecord {
+    /// The index of its partition in the fetch.
+    index: usize,
+    bytes: usize,
 }
 
 /// The share-partitions at which a fetch waits, until this is dropped.
@@ -39,6 +49,13 @@ struct Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.at.iter().for_each(|led| led.stop_waiting(self.ticket));
+    }
+}
+
+impl ShareFetch {
+    /// Returns the most bytes that the client takes, also as one record.
+    fn accepted_bytes(&self) -> usize {
+        self.first_record_bytes_max.max(self.max_bytes)
     }
 }
 
@@ -55,7 +72,7 @@ impl ShareSession {
         memory: &Arc<ConnectionMemory>,
     ) -> Result<ShareFetchReply, RequestError> {
         self.check_request(caller, fetch.partitions.len())?;
-        let nothing = || Ok(ShareFetchReply { partitions: Vec::new(), share: memory.empty_share() });
+        let nothing = || Ok(ShareFetchReply { partitions: Vec::new(), share: memory.empty_share(), withheld_bytes: 0 });
         if fetch.max_records == 0 {
             return nothing();
         }
@@ -64,6 +81,7 @@ impl ShareSession {
         let ticket = self.shares.arrivals.fetch_add(1, Relaxed);
         let wake = Arc::new(Notify::new());
         let mut waiting = Waiting { ticket, at: Vec::new() };
+        let mut reserved = None;
         loop {
             let found = self.find_all(caller, fetch.partitions.iter().map(|from| from.partition));
             let mut attempt = Attempt::default();
@@ -72,15 +90,26 @@ impl ShareSession {
                 attempt.errors.extend(led.serve(|_, _| ()).err().map(|error| (led.partition.tp(), error)));
             }
             let Some((mut share, bytes)) = reserve(memory).await else { return nothing() };
-            let bytes = bytes.min(fetch.max_bytes).min(self.shares.limits.fetch_bytes_max);
+            let (large, charge) = reserved.take().unzip();
             if attempt.errors.is_empty() {
-                let room = ResponseRoom { records: fetch.max_records, bytes, is_empty: true };
-                attempt = self.attempt(&fetch, &found, room).await;
+                attempt = self.attempt(&fetch, &found, bytes, large).await;
             }
-            if !attempt.acquired.is_empty() || !attempt.errors.is_empty() {
+            if let (Some(charge), Some((_, acquired))) = (charge, attempt.acquired.first_mut()) {
+                acquired.attach(charge);
+            }
+            if let Some(large) = attempt.withheld.filter(|large| large.bytes <= fetch.accepted_bytes()) {
+                drop(share);
+                // Other fetches get the records that arrive meanwhile.
+                waiting.at.drain(..).for_each(|led| led.stop_waiting(ticket));
+                let charge = self.shares.records.reserve_large_batch(caller, large.bytes, memory).await;
+                let Some(charge) = charge else { return nothing() };
+                reserved = Some((large, charge));
+                continue;
+            }
+            if !attempt.acquired.is_empty() || !attempt.errors.is_empty() || attempt.withheld.is_some() {
                 drop(waiting);
                 share.set_bytes(attempt.acquired.iter().map(|(_, acquired)| acquired.bytes()).sum());
-                if attempt.acquired.is_empty() {
+                if attempt.acquired.is_empty() && attempt.withheld.is_none() {
                     sleep_until(deadline.min(began + ONLY_ERRORS_DELAY)).await;
                 }
                 return Ok(self.respond(fetch.id, attempt, share).await);
@@ -116,16 +145,26 @@ impl ShareSession {
     }
 
     /// Acquires records until the response is full. It begins at a random partition, so that each gets its turn.
+    /// The response has memory for `reserved_bytes`, or for the `large` record, with which it then begins.
     async fn attempt(
         &self,
         fetch: &ShareFetch,
         found: &[Result<Arc<LedSharePartition>, RequestError>],
-        mut room: ResponseRoom,
+        reserved_bytes: usize,
+        large: Option<LargeRecord>,
     ) -> Attempt {
+        let mut room = ResponseRoom {
+            records: fetch.max_records,
+            bytes: reserved_bytes.min(fetch.max_bytes).min(self.shares.limits.fetch_bytes_max),
+            is_empty: true,
+            first_bytes: large.map_or(reserved_bytes, |large| large.bytes).min(fetch.accepted_bytes()),
+            withheld_bytes: 0,
+        };
         let mut attempt = Attempt::default();
         let lock_duration = self.lock_duration_of(fetch);
         let count = found.len();
-        let first = if count > 1 { self.shares.entropy.below(count as u64) as usize } else { 0 };
+        let random = || if count > 1 { self.shares.entropy.below(count as u64) as usize } else { 0 };
+        let first = large.map_or_else(random, |large| large.index);
         for index in (first..count).chain(0..first) {
             let from = &fetch.partitions[index];
             let acquired = match &found[index] {
@@ -137,13 +176,17 @@ impl ShareSession {
                 Ok(acquired) => attempt.acquired.extend(acquired.map(|acquired| (from.partition, acquired))),
                 Err(error) => attempt.errors.push((from.partition, error)),
             }
+            if room.withheld_bytes > 0 && room.is_empty {
+                attempt.withheld = Some(LargeRecord { index, bytes: room.withheld_bytes });
+                break;
+            }
         }
         attempt
     }
 
     /// Waits for the saves of the locks, and hands the records out. Takes back those whose lock is not saved in time.
     async fn respond(&self, id: u64, attempt: Attempt, share: ResponseShare) -> ShareFetchReply {
-        let Attempt { acquired, mut errors } = attempt;
+        let Attempt { acquired, mut errors, withheld } = attempt;
         let deadline = Instant::now() + SAVE_TIMEOUT;
         let mut saved = Vec::with_capacity(acquired.len());
         for (tp, acquired) in acquired {
@@ -160,7 +203,8 @@ impl ShareSession {
             ErrorCode::GroupIdNotFound => (tp, Err(RequestError { code: ErrorCode::UnknownPartition, ..error })),
             _ => (tp, Err(error)),
         });
-        ShareFetchReply { partitions: records.chain(errors).collect(), share }
+        let withheld_bytes = withheld.map_or(0, |large| large.bytes);
+        ShareFetchReply { partitions: records.chain(errors).collect(), share, withheld_bytes }
     }
 }
 

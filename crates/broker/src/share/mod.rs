@@ -34,6 +34,7 @@ use highwater_replica::partition::{PartitionError, partition_error};
 use highwater_replica::{Clock, Partitions, Tasks};
 use highwater_security::{Operation, ShareOwner};
 use highwater_settings::Limits;
+use highwater_transport::Budget;
 use highwater_types::share::{Intervention, QueueCounters, QueueStatus, ShareStart};
 use highwater_types::{ErrorCode, GroupId, MemberId, Offset, PartitionId, RequestError, TopicId, TopicPartition};
 use parking_lot::Mutex;
@@ -77,6 +78,8 @@ pub struct ShareRequests {
     window_records: AtomicUsize,
     /// The memory of all batches that share-partitions keep.
     cached_bytes: Arc<AtomicUsize>,
+    /// Limits the reads of batches that are larger than an ordinary read.
+    large_reads: Budget,
     /// Numbers sessions and fetches in the order of their arrival.
     arrivals: AtomicU64,
     warnings: LogLimiter,
@@ -118,6 +121,7 @@ impl ShareRequests {
             tasks,
             entropy,
             session_slots: FairSlots::new(limits.share_sessions_max),
+            large_reads: Budget::new(limits.share_batch_bytes_max),
             partition_slots: FairSlots::new(limits.share_partitions_max),
             limits,
             sessions: Mutex::default(),

@@ -17,6 +17,8 @@ pub struct ShareFetch {
     pub max_records: usize,
     /// The largest size of all records. The first record is returned even if it is larger.
     pub max_bytes: usize,
+    /// A first record that is larger than this and than `max_bytes` is [withheld](ShareFetchReply::withheld_bytes).
+    pub first_record_bytes_max: usize,
     pub max_wait: Duration,
     /// The client asks no other broker while this request waits, as librdkafka does. So the request waits only briefly
     /// if other brokers lead partitions of its topics.
@@ -43,6 +45,8 @@ pub struct ShareFetchReply {
     pub partitions: Vec<(TopicPartition, Result<AcquiredRecords, RequestError>)>,
     /// The memory of the records. The protocol keeps this, or a share of its own, until they are sent.
     pub share: ResponseShare,
+    /// The size of a record that was left out because of [`ShareFetch::first_record_bytes_max`], or 0.
+    pub withheld_bytes: usize,
 }
 
 /// The records that a fetch has locked in one partition.

@@ -42,7 +42,7 @@ pub(super) struct SentFetch {
     pub sent_at: Instant,
     pub turn: Turn,
     pub partitions: Vec<TopicPartition>,
-    pub _reserved: Reservation,
+    pub reserved: Reservation,
 }
 
 pub(super) struct SentAcks {
@@ -79,8 +79,11 @@ impl Session {
     pub fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<v1::ShareResponse, v1::Error>> {
         self.responses.poll_next_unpin(cx).map(|next| match next {
             Some(Ok(response)) => {
-                if let Some(v1::share_response::Result::Fetched(fetched)) = &response.result {
-                    self.sizer.note_response(fetched.partitions.iter().map(|partition| partition.records.len()).sum());
+                if let Some(v1::share_response::Result::Fetched(fetched)) = &response.result
+                    && let Some(sent) = &self.fetch
+                {
+                    let bytes = fetched.partitions.iter().map(|partition| partition.records.len()).sum();
+                    self.sizer.note_response(&sent.reserved, bytes, fetched.withheld_bytes as usize);
                 }
                 Ok(response)
             }
@@ -129,7 +132,7 @@ mod tests {
         let full = fetched.charge(1 << 20);
         let memory = ReadMemory::new(fetched, decoded);
         let partitions = vec![v1::AcquiredPartition { records: vec![0; 1 << 20].into(), ..Default::default() }];
-        let result = Some(v1::share_response::Result::Fetched(v1::ShareFetched { partitions }));
+        let result = Some(v1::share_response::Result::Fetched(v1::ShareFetched { partitions, withheld_bytes: 0 }));
         let kept = admit(v1::ShareResponse { result, ..Default::default() }, memory.clone()).await.unwrap();
         drop(full);
         assert!(!memory.can_fetch());

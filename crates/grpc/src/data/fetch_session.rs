@@ -270,6 +270,7 @@ impl FetchSession {
     fn encode_response(&mut self, received: ReceivedRequest, mut response: FetchReply) -> VectoredMessage {
         let has_partitions = !response.partitions.is_empty();
         let mut message = self.encode(received, response.partitions);
+        message.fields(&v1::FetchResponse { withheld_bytes: response.withheld_bytes as u32, ..Default::default() });
         if has_partitions {
             response.share.set_bytes(message.encoded_len());
             message.keep_until_sent(response.share);
@@ -283,8 +284,7 @@ impl FetchSession {
         let metrics = &self.data.metrics;
         metrics.fetch_took.record(received.received_at.elapsed());
         let request_id = received.request_id;
-        let mut message =
-            VectoredMessage::encode(&v1::FetchResponse { request_id, partitions: Vec::new(), error: None });
+        let mut message = VectoredMessage::encode(&v1::FetchResponse { request_id, ..Default::default() });
         for FetchedPartition { partition, offset, result } in found {
             let mut head = v1::FetchPartitionResult {
                 topic_id: topic_id_bytes(partition.topic),
@@ -338,7 +338,7 @@ impl FetchSession {
 
 /// Encodes the rejection of a whole request.
 fn rejection(request_id: u64, error: v1::Error) -> VectoredMessage {
-    VectoredMessage::encode(&v1::FetchResponse { request_id, partitions: Vec::new(), error: Some(error) })
+    VectoredMessage::encode(&v1::FetchResponse { request_id, error: Some(error), ..Default::default() })
 }
 
 /// Decodes an isolation level. Rejects one that this version does not know.
@@ -390,6 +390,7 @@ fn decode(
         max_wait: Duration::from_millis(request.max_wait_ms.min(limits.wait_ms_max).into()),
         min_bytes: (request.min_bytes as usize).min(max_bytes),
         max_bytes,
+        first_batch_bytes_max: or_default(request.first_batch_bytes_max, usize::MAX),
         reader: Some(request.rack).filter(|rack| !rack.is_empty()).map(|rack| Reader { rack, spread }),
         with_empty: false,
         to_log_end: request.to_log_end,

@@ -76,6 +76,7 @@ impl ShareClient {
         self.activity.note_acquired(record_bytes);
         pause.charge(data, caller, record_bytes);
         let has_partitions = partitions.encoded_len() > 0;
+        partitions.fields(&v1::ShareFetched { partitions: Vec::new(), withheld_bytes: reply.withheld_bytes as u32 });
         let mut message = fetch_response(&session, request_id, partitions);
         if has_partitions {
             reply.share.set_bytes(message.encoded_len());

@@ -67,6 +67,11 @@ fn share_fetch(id: u64, fetch: v1::AcquireRecords, limits: &Limits) -> Result<Sh
         partitions: fetch.partitions.into_iter().map(decode).collect::<Result<_, RequestError>>()?,
         max_records: fetch.max_records as usize,
         max_bytes: if fetch.max_bytes == 0 { MAX_BYTES_DEFAULT } else { fetch.max_bytes as usize },
+        first_record_bytes_max: if fetch.first_record_bytes_max == 0 {
+            usize::MAX
+        } else {
+            fetch.first_record_bytes_max as usize
+        },
         max_wait: Duration::from_millis(fetch.max_wait_ms.min(limits.wait_ms_max).into()),
         blocks_other_brokers: false,
         prefetches: false,

@@ -502,6 +502,10 @@ pub struct FetchRequest {
     /// watermark. The request of a client is rejected if it has this.
     #[prost(bool, tag = "8")]
     pub to_log_end: bool,
+    /// A first batch that is larger than this and than `max_bytes` is not sent, and `withheld_bytes` has its size. So a
+    /// reader can reserve memory before it gets the batch. 0: no limit.
+    #[prost(uint32, tag = "9")]
+    pub first_batch_bytes_max: u32,
 }
 /// The position from which to read one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -540,6 +544,9 @@ pub struct FetchResponse {
     /// Set if the request as a whole failed.
     #[prost(message, optional, tag = "3")]
     pub error: ::core::option::Option<Error>,
+    /// The size of a batch that `first_batch_bytes_max` has kept out of the response, or 0.
+    #[prost(uint32, tag = "4")]
+    pub withheld_bytes: u32,
 }
 /// The records and the offsets of one partition.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7819,6 +7826,10 @@ pub struct AcquireRecords {
     /// The longest time for which the leader waits for records.
     #[prost(uint32, tag = "4")]
     pub max_wait_ms: u32,
+    /// A first record that is larger than this and than `max_bytes` is neither locked nor sent, and `withheld_bytes` has
+    /// its size. So a worker can reserve memory before it gets the record. 0: no limit.
+    #[prost(uint32, tag = "5")]
+    pub first_record_bytes_max: u32,
 }
 /// A partition from which a member wants records.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7909,6 +7920,9 @@ pub struct ShareFetched {
     /// Only partitions that have records or an error.
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<AcquiredPartition>,
+    /// The size of a record that `first_record_bytes_max` has kept out of the response, or 0.
+    #[prost(uint32, tag = "2")]
+    pub withheld_bytes: u32,
 }
 /// The records of one partition that are now locked for the member.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -114,6 +114,7 @@ fn request(rack: Option<&str>) -> FetchRequest {
         max_wait: Duration::ZERO,
         min_bytes: 1,
         max_bytes: 16 << 20,
+        first_batch_bytes_max: usize::MAX,
         reader: rack.map(|rack| Reader { rack: rack.to_owned(), spread: 0 }),
         with_empty: true,
         to_log_end: false,

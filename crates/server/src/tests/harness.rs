@@ -295,6 +295,7 @@ pub(super) fn fetch_request(
     };
     v1::FetchRequest {
         to_log_end: false,
+        first_batch_bytes_max: 0,
         request_id,
         max_wait_ms: max_wait.as_millis() as u32,
         min_bytes: 1,

@@ -139,6 +139,24 @@ async fn large_batches_are_read_only_as_far_as_their_budget_goes() {
 }
 
 #[tokio::test]
+async fn a_batch_beyond_the_limit_of_a_fetch_is_withheld_from_the_cache_and_from_a_file() {
+    let mut test = TestBroker::start_with(SimDisk::new(1), |_| {}).await;
+    let tp = partition_of(test.create_topic(1, &[ME], &[]).await, 0);
+    let records = batch(&[&"x".repeat(100 << 10)]);
+    let size = records.len() as u32;
+    test.produce_to(tp, Acks::All, records).await;
+    let mut consumer = test.consumer().await;
+    for _ in ["cache", "file"] {
+        for (first_batch_bytes_max, expected) in [(size - 1, [0, size]), (size, [size, 0]), (0, [size, 0])] {
+            consumer.send(FetchRequest { max_bytes: 1000, first_batch_bytes_max, ..fetch_all(tp) }).await;
+            let response = consumer.next_response().await;
+            assert_eq!([response.partitions[0].records.len() as u32, response.withheld_bytes], expected);
+        }
+        (0..2).for_each(|_| test.partition(tp).checkpoint());
+    }
+}
+
+#[tokio::test]
 async fn readers_that_do_not_read_hold_bounded_memory_delay_nobody_and_are_closed() {
     let mut test = TestBroker::start_with(SimDisk::new(1), |config| {
         config.limits.unsent_bytes_max = 3 * MIB;

@@ -130,7 +130,7 @@ impl Fetcher {
             return None;
         }
         let has_room = self.shared.client.read_memory.can_fetch();
-        if !has_room && (self.needs_memory || self.shared.lock().has_batches()) {
+        if !has_room && (self.needs_memory || self.sizer.needs_room() || self.shared.lock().has_batches()) {
             return Some(now + MEMORY_PAUSE);
         }
         self.needs_memory = false;
@@ -148,14 +148,15 @@ impl Fetcher {
             max_bytes: config.partition_bytes_max,
             no_redirect: asked.no_redirect,
         };
-        let (max_bytes, reserved) =
-            self.sizer.reserve(&self.shared.client.read_memory, config.fetch_bytes_max as usize);
+        let reserved = self.sizer.reserve(&self.shared.client.read_memory, config.fetch_bytes_max as usize);
+        let max_wait = if reserved.is_for_withheld_batch { Duration::ZERO } else { config.fetch_wait_max };
         let request = v1::FetchRequest {
             isolation_level: offsets::isolation_to_wire(config.isolation),
             request_id: self.next_request,
-            max_wait_ms: u32::try_from(config.fetch_wait_max.as_millis()).unwrap_or(u32::MAX),
+            max_wait_ms: u32::try_from(max_wait.as_millis()).unwrap_or(u32::MAX),
             min_bytes: config.fetch_bytes_min,
-            max_bytes: max_bytes as u32,
+            max_bytes: reserved.max_bytes as u32,
+            first_batch_bytes_max: reserved.first_batch_bytes_max as u32,
             partitions: asked.iter().map(partition).collect(),
             rack: config.rack.clone().unwrap_or_default(),
             to_log_end: false,
@@ -190,7 +191,8 @@ impl Fetcher {
         let Some(request) = self.in_flight.remove(&response.request_id) else { return };
         self.responded_up_to = self.responded_up_to.max(Some(request.sent_at));
         let now = Instant::now();
-        let entropy = &*self.shared.client.env.entropy;
+        let shared = Arc::clone(&self.shared);
+        let entropy = &*shared.client.env.entropy;
         if let Some(error) = &response.error {
             tracing::debug!(broker = %self.broker, error = %error.message, "the broker rejected a fetch request");
             let mut assignment = self.shared.lock();
@@ -205,18 +207,9 @@ impl Fetcher {
             self.shared.arrived.notify_one();
             return;
         }
-        let memory = &self.shared.client.read_memory;
-        let bytes = response.partitions.iter().map(|result| result.records.len()).sum();
-        self.sizer.note_response(bytes);
-        if !memory.admits_fetched(bytes, request.reserved) {
-            self.needs_memory = true;
-            let first = response.partitions.iter().find(|result| !result.records.is_empty());
-            let mut assignment = self.shared.lock();
-            assignment.on_request_end(&request.asked, None);
-            assignment.set_memory_wait(first.and_then(|result| result.topic_partition().ok()));
-            return;
+        if !self.charge_response(&mut response, &request.asked, request.reserved) {
+            return self.shared.lock().on_request_end(&request.asked, None);
         }
-        memory.charge_fetched(response.partitions.iter_mut().map(|result| &mut result.records));
         let mut asked: BTreeMap<TopicPartition, &RequestedPartition> =
             request.asked.iter().map(|asked| (asked.id, asked)).collect();
         let mut hints = Vec::new();
@@ -245,7 +238,7 @@ impl Fetcher {
                 } else if !result.records.is_empty() {
                     let aborted = AbortedTransactions::new(&result.aborted);
                     has_news |= assignment.add_batches(asked, result.records, aborted, now, entropy);
-                } else {
+                } else if response.withheld_bytes == 0 {
                     let end = match self.shared.config.isolation {
                         IsolationLevel::ReadUncommitted => result.high_watermark,
                         IsolationLevel::ReadCommitted => result.last_stable_offset,
@@ -268,6 +261,31 @@ impl Fetcher {
         if has_news {
             self.shared.arrived.notify_one();
         }
+    }
+
+    /// Charges the batches of a response, and returns false if it has to be discarded. Reports a partition as stalled
+    /// if the reader has to wait for memory.
+    fn charge_response(
+        &mut self,
+        response: &mut v1::FetchResponse,
+        asked: &[RequestedPartition],
+        reserved: Reservation,
+    ) -> bool {
+        let memory = &self.shared.client.read_memory;
+        let bytes = response.partitions.iter().map(|result| result.records.len()).sum();
+        self.sizer.note_response(&reserved, bytes, response.withheld_bytes as usize);
+        let is_kept = memory.admits_fetched(bytes, reserved);
+        if is_kept {
+            memory.charge_fetched(response.partitions.iter_mut().map(|result| &mut result.records));
+        }
+        self.needs_memory |= !is_kept;
+        if !is_kept || response.withheld_bytes > 0 {
+            // The withheld batch is in the first partition that has records.
+            let first = response.partitions.iter().find(|result| result.error.is_none());
+            let first = first.and_then(|result| result.topic_partition().ok());
+            self.shared.lock().set_memory_wait(first.or(asked.first().map(|asked| asked.id)));
+        }
+        is_kept
     }
 
     /// Handles the end of the stream: all requests in flight are repeated later. If the broker has rejected the user,

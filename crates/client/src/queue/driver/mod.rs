@@ -305,14 +305,15 @@ impl Driver {
             let first = self.client.env.entropy.below(to_fetch.len().max(1) as u64);
             to_fetch.rotate_left(first as usize);
             let wanted = self.config.prefetch_bytes.min(FETCH_BYTES_MAX);
-            let (max_bytes, _reserved) = session.sizer.reserve(&self.client.read_memory, wanted);
+            let reserved = session.sizer.reserve(&self.client.read_memory, wanted);
             request.fetch = Some(v1::AcquireRecords {
                 partitions: to_fetch,
                 max_records: turn.records as u32,
-                max_bytes: max_bytes as u32,
-                max_wait_ms: turn.wait.as_millis() as u32,
+                max_bytes: reserved.max_bytes as u32,
+                first_record_bytes_max: reserved.first_batch_bytes_max as u32,
+                max_wait_ms: if reserved.is_for_withheld_batch { 0 } else { turn.wait.as_millis() as u32 },
             });
-            session.fetch = Some(SentFetch { id, sent_at: now, turn, partitions: fetched, _reserved });
+            session.fetch = Some(SentFetch { id, sent_at: now, turn, partitions: fetched, reserved });
             leader.last_fetch = id;
         } else if entries.is_empty() {
             return;

@@ -34,7 +34,8 @@ impl Driver {
             }
             Some(Response::Fetched(fetched)) => {
                 let Some(sent) = session.fetch.take_if(|fetch| fetch.id == id) else { return };
-                leader.is_busy = fetched.partitions.iter().any(|partition| !partition.acquired.is_empty());
+                leader.is_busy = fetched.withheld_bytes > 0
+                    || fetched.partitions.iter().any(|partition| !partition.acquired.is_empty());
                 leader.paused_until = (!leader.is_busy && sent.turn.wait.is_zero()).then(|| now + IDLE_PAUSE);
                 let number = session.number;
                 let lock_duration = Duration::from_millis(response.lock_duration_ms.into());

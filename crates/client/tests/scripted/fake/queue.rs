@@ -81,7 +81,7 @@ impl ShareCall {
             records: records.concat().into(),
             acquired: offsets.iter().map(range).collect(),
         };
-        self.respond(ShareResult::Fetched(v1::ShareFetched { partitions: vec![partition] }));
+        self.respond(ShareResult::Fetched(v1::ShareFetched { partitions: vec![partition], withheld_bytes: 0 }));
     }
 
     /// Responds to the acknowledgements, with an error or none for each entry.

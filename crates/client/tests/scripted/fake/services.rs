@@ -272,7 +272,12 @@ impl Broker {
             state.fetched.push((self.id, request.clone()));
             state.on_fetch.pop_front().unwrap_or(OnFetch::Serve)
         };
-        let response = |partitions, error| v1::FetchResponse { request_id: request.request_id, partitions, error };
+        let response = |partitions, error| v1::FetchResponse {
+            request_id: request.request_id,
+            partitions,
+            error,
+            withheld_bytes: 0,
+        };
         match action {
             OnFetch::Drop => return false,
             OnFetch::Ignore => {}
@@ -317,7 +322,7 @@ impl Broker {
                     let wait = Duration::from_millis(request.max_wait_ms.into());
                     let partitions = tokio::time::timeout(wait, waiting).await.unwrap_or_default();
                     let id = request.request_id;
-                    let _ = responses.send(Ok(v1::FetchResponse { request_id: id, partitions, error: None }));
+                    let _ = responses.send(Ok(v1::FetchResponse { request_id: id, partitions, ..Default::default() }));
                 });
             }
         }

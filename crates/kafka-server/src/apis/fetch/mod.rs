@@ -244,6 +244,7 @@ impl FetchCall<'_> {
             max_wait: Duration::from_millis(wait_ms.into()),
             min_bytes: bytes(request.min_bytes).min(max_bytes),
             max_bytes,
+            first_batch_bytes_max: usize::MAX,
             reader: rack.map(|rack| Reader { rack, spread: call.client.number }),
             with_empty: true,
             to_log_end: false,

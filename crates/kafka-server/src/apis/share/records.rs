@@ -158,6 +158,7 @@ async fn acquire(
         partitions: session.partitions(),
         max_records: fields.max_records,
         max_bytes: fields.max_bytes,
+        first_record_bytes_max: usize::MAX,
         max_wait: fields.max_wait.min(wait_max),
         blocks_other_brokers: fields.blocks_other_brokers,
         prefetches: !fields.blocks_other_brokers,

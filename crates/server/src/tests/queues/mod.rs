@@ -82,7 +82,7 @@ impl Fixture {
 
     fn fetch(&self, max_records: u32, max_wait_ms: u32) -> v1::ShareRequest {
         let from = v1::SharePartitionToFetch { topic_id: topic_id_bytes(self.tp.topic), ..Default::default() };
-        let fetch = v1::AcquireRecords { partitions: vec![from], max_records, max_bytes: 0, max_wait_ms };
+        let fetch = v1::AcquireRecords { partitions: vec![from], max_records, max_wait_ms, ..Default::default() };
         v1::ShareRequest { fetch: Some(fetch), ..Default::default() }
     }
 
@@ -444,4 +444,22 @@ async fn a_former_leader_cannot_open_a_queue_whose_offsets_were_reset() {
     assert!(error.message.contains("has ended"), "{error:?}");
     soon(client.open_share_partition(request(current))).await.unwrap();
     fixture.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_record_beyond_the_limit_of_a_fetch_is_withheld_without_using_up_a_delivery() {
+    let fixture = Fixture::start().await;
+    let value = "x".repeat(100_000);
+    fixture.produce(&[&value]).await;
+    let mut session = fixture.session("a").await;
+    let within = |first_record_bytes_max| {
+        let fetch = fixture.fetch(1, LONG_MS).fetch;
+        let fetch = fetch.map(|fetch| v1::AcquireRecords { max_bytes: 1000, first_record_bytes_max, ..fetch });
+        v1::ShareRequest { fetch, ..Default::default() }
+    };
+    session.send(2, within(100_000));
+    let ShareResult::Fetched(withheld) = session.next(2).await else { panic!("the fetch has failed") };
+    assert_eq!(withheld.partitions, []);
+    session.send(3, within(withheld.withheld_bytes));
+    assert_eq!(session.fetched(3).await, [(0, value, 1)]);
 }
