@@ -132,7 +132,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("proto-generator", &[]),
     ("markdown", &[]),
     ("client", &["types", "views", "security", "record", "proto", "env", "limits", "tls"]),
-    ("gateway", &["types", "security", "settings", "record", "proto", "env", "limits", "client"]),
+    ("gateway", &["types", "security", "settings", "record", "proto", "env", "limits", "client", "record-tools"]),
     ("schema", &["types", "env", "tls", "transport"]),
     ("record-tools", &["types", "client", "schema"]),
     ("loadgen", &["client"]),

@@ -50,6 +50,7 @@ PAGES = [
         "docs/reference/grpc-insight.md",
         "docs/reference/grpc-coordinator.md",
         "docs/reference/grpc-queues.md",
+        "docs/reference/grpc-groups.md",
         "docs/reference/grpc-records.md",
     ],
     ["docs/reference/grpc-backups.md"],

@@ -173,6 +173,8 @@ async fn exit_codes_decide_and_dead_letters_are_redriven_once(at: &str, director
     let runs: Vec<&str> = output.lines().filter_map(|line| line.strip_prefix("ran ")).collect();
     assert_eq!(runs, ["a@0#1", "a@0#2", "a@1#1", "a@2#1"], "{output}");
     assert!(output.contains("1 accepted, 2 released, 1 rejected"), "{output}");
+    let letters = succeeds(at, "consume dlq.orders --until-end --format json", "");
+    assert!(letters.contains("\"exit status: 1\"") && letters.contains("\"exit status: 65\""), "{letters}");
 
     let redrive = |args: &str| json(&succeeds(at, &format!("queue redrive {args} -o json"), ""))["redriven"].clone();
     let counts = ["other", "billing --dry-run", "billing --max 1", "billing", "billing"].map(redrive);

@@ -193,6 +193,10 @@ impl UsageMeter for ServiceQuotas {
         let client = MeteredClient { meter: &self.meter, user, address: client.address, client_id: "" };
         client.charge(key, amount, self.clock.now())
     }
+
+    fn has_quota(&self, client: &ClientIdentity, key: QuotaKey) -> bool {
+        self.meter.has_quotas() && self.meter.state.lock().quotas.quota(key, client.principal.name(), "").is_some()
+    }
 }
 
 /// A client whose use is measured.

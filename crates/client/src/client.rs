@@ -395,12 +395,16 @@ impl ClientInner {
         std::future::pending().await
     }
 
+    /// Returns false if this client acts for a user who may not see the topic. The metadata has such topics too.
+    pub fn may_see_topic(&self, name: &str) -> bool {
+        self.on_behalf_of.as_ref().is_none_or(|user| user.sees_topic(name))
+    }
+
     /// Returns the error message for a topic that does not exist, with the most similar name. Brokers also say so of
     /// topics that no ACL lets the user see.
     pub fn unknown_topic_message(&self, name: &str) -> String {
         let hidden = if self.connector.login.is_some() { ", or this user may not see it" } else { "" };
-        let is_visible = |topic: &str| self.on_behalf_of.as_ref().is_none_or(|user| user.sees_topic(topic));
-        match self.image().similar_topic(name, is_visible) {
+        match self.image().similar_topic(name, |topic| self.may_see_topic(topic)) {
             Some(similar) => format!("unknown topic {name:?}{hidden}; did you mean {similar:?}?"),
             None => format!("unknown topic {name:?}{hidden}; create it, or check the name"),
         }

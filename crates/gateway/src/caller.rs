@@ -4,7 +4,8 @@
 //! checks a call itself, before the call takes a slot, and while a stream is idle or has records in its buffer.
 //!
 //! Without a publisher id it publishes as a node, because one batch has the records of several clients. So it checks
-//! each publish request. It charges its clients' quotas for the bytes of their messages.
+//! each publish request. It charges its clients' quotas for the bytes of their messages, and notes those as their
+//! traffic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use futures::future::BoxFuture;
 use highwater_client::Client;
 use highwater_proto::v1;
 use highwater_security::{
-    Authorizer, ClientIdentity, ErrorLog, Operation, Principal, QuotaKey, Relay, ResourceType, ShareOwner, UsageMeter,
+    ActivityLog, Authorizer, ClientIdentity, Operation, Principal, QuotaKey, Relay, ResourceType, ShareOwner,
+    UsageMeter,
 };
 use highwater_types::{ErrorCode, GroupId, TopicName};
 use tokio::time::{sleep, timeout};
@@ -25,15 +27,13 @@ use crate::error::invalid;
 /// calls that wait longer would keep other clients out.
 const CALL_QUOTA_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The parts of a broker that decide about the gateway's clients, and watch them.
+/// The parts of a broker that decide about the gateway's clients.
 #[derive(Clone)]
 pub struct ClientControl {
     /// Says what a client may do.
     pub access: Arc<dyn Authorizer>,
     /// Says how much a client may do.
     pub quotas: Arc<dyn UsageMeter>,
-    /// Is told of each request that fails to publish to a topic, or to begin reading one.
-    pub errors: Arc<dyn ErrorLog>,
     /// Creates topics on their first use.
     pub auto_create: Arc<AutoCreate>,
 }
@@ -47,13 +47,19 @@ pub type AutoCreate = dyn Fn(&ClientIdentity, &str) -> Option<BoxFuture<'static,
 pub(crate) struct Caller {
     identity: ClientIdentity,
     control: ClientControl,
+    /// `None`: the server keeps no log of this call.
+    activity: Option<Arc<dyn ActivityLog>>,
 }
 
 impl Caller {
     /// Finds out who has sent a call with these extensions. A sender that the server has not identified is anonymous.
     pub fn new(extensions: &Extensions, control: ClientControl) -> Self {
         let anonymous = || ClientIdentity { principal: Principal::anonymous(), address: None };
-        Self { identity: extensions.get().cloned().unwrap_or_else(anonymous), control }
+        Self {
+            identity: extensions.get().cloned().unwrap_or_else(anonymous),
+            control,
+            activity: extensions.get().cloned(),
+        }
     }
 
     pub fn identity(&self) -> &ClientIdentity {
@@ -90,13 +96,33 @@ impl Caller {
         self.control.access.authorizes_any(&self.identity, Operation::Write, ResourceType::Topic)
     }
 
-    /// Fails if the client may not be a member of the group, or may not read one of the topics.
-    pub fn check_member<'a>(&self, group: &str, topics: impl IntoIterator<Item = &'a str>) -> Result<(), v1::Error> {
+    /// Returns whether the client may see at least one group. Each of these permissions implies `Describe`.
+    pub fn may_describe_any_group(&self) -> bool {
+        [Operation::Describe, Operation::Read, Operation::Write, Operation::Delete, Operation::Alter]
+            .into_iter()
+            .any(|operation| self.control.access.authorizes_any(&self.identity, operation, ResourceType::Group))
+    }
+
+    /// Fails if the client lacks one of these permissions on the group.
+    pub fn check_group(&self, operations: &[Operation], group: &str) -> Result<(), v1::Error> {
         if let Err(error) = GroupId::for_members(group) {
             return Err(invalid(format!("group_id: {error}")));
         }
-        self.control.access.authorize(&self.identity, Operation::Read, ResourceType::Group, group)?;
+        let authorize = |operation: &Operation| {
+            self.control.access.authorize(&self.identity, *operation, ResourceType::Group, group)
+        };
+        Ok(operations.iter().try_for_each(authorize)?)
+    }
+
+    /// Fails if the client may not be a member of the group, or may not read one of the topics.
+    pub fn check_member<'a>(&self, group: &str, topics: impl IntoIterator<Item = &'a str>) -> Result<(), v1::Error> {
+        self.check_group(&[Operation::Read], group)?;
         topics.into_iter().try_for_each(|topic| self.check_topic(Operation::Read, topic))
+    }
+
+    /// Returns whether this quota limits the client.
+    pub fn has_quota(&self, key: QuotaKey) -> bool {
+        self.control.quotas.has_quota(&self.identity, key)
     }
 
     /// Returns how long the client has to wait, because it has used up this quota.
@@ -104,9 +130,15 @@ impl Caller {
         self.control.quotas.charge(&self.identity, key, 0)
     }
 
-    /// Charges the client for the bytes of a message.
+    /// Charges the client for the bytes of a message, and notes them as its traffic.
     pub fn charge(&self, key: QuotaKey, message: &impl prost::Message) {
-        self.control.quotas.charge(&self.identity, key, message.encoded_len());
+        let bytes = message.encoded_len();
+        self.control.quotas.charge(&self.identity, key, bytes);
+        match &self.activity {
+            Some(activity) if key == QuotaKey::ProducerByteRate => activity.note_received(bytes),
+            Some(activity) => activity.note_sent(bytes),
+            None => {}
+        }
     }
 
     /// Waits while the client has used up its quota, and then charges it for a message. Other streams of the client may
@@ -131,7 +163,9 @@ impl Caller {
 
     /// Notes an error that the client gets from a topic.
     pub fn note_error(&self, topic: &str, error: &v1::Error) {
-        self.control.errors.note_topic_error(&self.identity, topic, error.error_code(), &error.message);
+        if let Some(activity) = &self.activity {
+            activity.note_topic_error(topic, error.error_code(), &error.message);
+        }
     }
 
     /// Returns the name under which the cluster remembers a publisher of this client. Publishers of different users
@@ -148,20 +182,15 @@ impl Caller {
 
 #[cfg(test)]
 impl ClientControl {
-    /// For tests that are not about permissions, quotas or errors.
+    /// For tests that are not about permissions or quotas.
     pub(crate) fn allowing_everything() -> Self {
         let all = Arc::new(EverythingIsAllowed);
-        Self { access: all.clone(), quotas: all.clone(), errors: all, auto_create: Arc::new(|_, _| None) }
+        Self { access: all.clone(), quotas: all, auto_create: Arc::new(|_, _| None) }
     }
 }
 
 #[cfg(test)]
 struct EverythingIsAllowed;
-
-#[cfg(test)]
-impl ErrorLog for EverythingIsAllowed {
-    fn note_topic_error(&self, _: &ClientIdentity, _: &str, _: ErrorCode, _: &str) {}
-}
 
 #[cfg(test)]
 impl Authorizer for EverythingIsAllowed {
@@ -188,6 +217,10 @@ impl Authorizer for EverythingIsAllowed {
 impl UsageMeter for EverythingIsAllowed {
     fn charge(&self, _: &ClientIdentity, _: QuotaKey, _: usize) -> Duration {
         Duration::ZERO
+    }
+
+    fn has_quota(&self, _: &ClientIdentity, _: QuotaKey) -> bool {
+        false
     }
 }
 

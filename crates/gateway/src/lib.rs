@@ -1,5 +1,6 @@
 //! The service for gRPC clients, `highwater.v1.Records`. It takes and returns plain records through any broker. A
-//! client in any language needs only the .proto files.
+//! client in any language needs only the .proto files. `highwater.v1.Groups` administers groups and queues for such
+//! clients.
 //!
 //! The gateway is a client of the cluster that happens to run inside a broker. It finds leaders by metadata like any
 //! other client, and has no log and no decisions of its own. Everything in it is bounded: open calls and streams,
@@ -11,6 +12,7 @@ mod availability;
 mod caller;
 mod delivery_ids;
 mod error;
+mod groups;
 mod publish;
 mod publisher;
 mod read;
@@ -38,8 +40,8 @@ use server::RecordsService;
 use service::Service;
 use state::GatewayState;
 
-/// The service's full name, as health checks and reflection use it.
-pub const SERVICE_NAME: &str = "highwater.v1.Records";
+/// The full names of the services, as health checks and reflection use them.
+pub const SERVICE_NAMES: [&str; 2] = ["highwater.v1.Records", "highwater.v1.Groups"];
 
 /// The service, to be mounted into a broker's server.
 pub struct Gateway {
@@ -79,10 +81,11 @@ impl Gateway {
         move || state.upgrade().map(|state| state.memory_use()).unwrap_or_default()
     }
 
-    /// Adds this service to `routes`.
+    /// Adds the services to `routes`.
     pub fn mount(self, routes: Routes) -> Routes {
         let bytes_max = self.state.limits.message_bytes_max;
         let records_max = self.state.limits.records_max;
+        let routes = groups::mount(Arc::clone(&self.state), routes);
         routes.add_service(RecordsService::new(Service::new(self.state, self.joins_traces), bytes_max, records_max))
     }
 }

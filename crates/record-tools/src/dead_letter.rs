@@ -8,7 +8,7 @@ use highwater_types::share::dead_letter as header;
 use crate::RecordContent;
 
 /// The headers that describe a dead letter. They are not a part of the original record.
-const ADDED_HEADERS: [&str; 9] = [
+const ADDED_HEADERS: [&str; 10] = [
     header::LEADER_EPOCH,
     header::GROUP,
     header::TOPIC,
@@ -17,6 +17,7 @@ const ADDED_HEADERS: [&str; 9] = [
     header::OFFSET,
     header::DELIVERY_COUNT,
     header::MESSAGE,
+    header::FAILURE_REASON,
     header::IS_COPY,
 ];
 
@@ -111,7 +112,8 @@ mod tests {
     #[test]
     fn only_a_copy_has_the_original_and_that_has_only_its_own_headers() {
         assert_eq!(DeadLetter::parse(&record(&PLACE)).unwrap().copy_of_original(), None);
-        let record = record(&[&[("source", "shop")], &PLACE[..], &[(header::IS_COPY, "true")]].concat());
+        let added = [(header::IS_COPY, "true"), (header::FAILURE_REASON, "declined")];
+        let record = record(&[&[("source", "shop")], &PLACE[..], &added].concat());
         let copy = DeadLetter::parse(&record).unwrap().copy_of_original().unwrap();
         assert_eq!(copy.headers, [("source".to_owned(), Some(Bytes::from("shop")))]);
         assert_eq!((copy.key, copy.value), (Some(Bytes::from("k")), Some(Bytes::from("v"))));

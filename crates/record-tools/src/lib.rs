@@ -1,4 +1,4 @@
-//! Functions that the command line and the console share:
+//! Functions that the command line, the console and the gateway share:
 //! - [`scan`] reads the newest records of a topic, or those after a position.
 //! - [`RecordDecoder`] decodes keys and values that have a schema, and [`RecordSearch`] searches in them.
 //! - [`RecordFormat`] prints records. [`json_record`] reads those that were printed as JSON.
@@ -6,12 +6,14 @@
 //! - [`plan_reset`] finds the offsets at which a group would continue, and [`apply_reset`] commits them.
 //!   [`plan_queue_reset`] and [`apply_queue_reset`] do the same for a queue.
 //! - [`DeadLetter`] says which record a queue has given up on, and [`Redrive`] delivers such records again.
+//! - [`queue`] creates, configures and deletes queues.
 //! - [`QueueRecord`] releases or rejects one record of a queue.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod dead_letter;
 mod decoded_record;
 mod parse_record;
+pub mod queue;
 mod queue_record;
 mod record_format;
 mod record_json;

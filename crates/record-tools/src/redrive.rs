@@ -14,29 +14,29 @@
 
 mod dead_records;
 mod progress;
+mod report;
 mod source;
 
 pub use progress::{dead_letters_to_redrive, redrive_group};
+pub use report::{MissingOriginal, MissingReason, RedriveError, RedriveReport};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_client::{
-    AdminError, Client, CommitError, Compression, ConsumeError, ConsumerConfig, ConsumerRecord, ErrorCode,
-    InvalidSetting, IsolationLevel, Offset, PartitionId, ProduceError, Producer, ProducerConfig, StartAt, TopicName,
-    TopicRef,
+    AdminError, Client, Compression, ConsumerConfig, ConsumerRecord, ErrorCode, IsolationLevel, Offset, PartitionId,
+    ProduceError, Producer, ProducerConfig, StartAt, TopicName, TopicRef,
 };
-use serde::Serialize;
-use tokio::time::Instant;
+use highwater_types::share::ShareConfig;
+use tokio::time::{Instant, timeout_at};
 
 use self::progress::{Progress, Remaining, find_remaining};
 use self::source::SourceTopic;
+use crate::queue::{QueueError, fetch_configs};
 use crate::{DeadLetter, OffsetRange, RecordContent, offset_ranges};
 
 /// The most dead letters that are redriven between two commits.
 const BATCH_RECORDS_MAX: usize = 500;
-/// The most missing originals that a report lists. The others are only counted.
-const MISSING_LISTED_MAX: usize = 100;
 /// A poll waits this long for records. The last offsets of a partition may have none.
 const POLL_WAIT: Duration = Duration::from_millis(50);
 
@@ -60,102 +60,8 @@ pub struct Redrive {
     /// The longest wait for the end of another redrive, for the next dead letter, and for the acknowledgement of a
     /// republished one.
     pub timeout: Duration,
-}
-
-/// Counts the dead letters of a redrive by their outcome.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct RedriveReport {
-    pub redriven: u64,
-    pub republished: u64,
-    pub skipped: u64,
-    /// Dead letters with a missing original that were neither republished nor skipped. The next redrive reads them
-    /// again.
-    pub missing: u64,
-    /// Dead letters behind one of those. The next redrive reads them again too.
-    pub waiting: u64,
-    /// Records of the dead-letter topic that were deleted before a redrive had read them, and were passed over.
-    pub deleted: u64,
-    /// Dead letters of other queues, and records that are not dead letters.
-    pub foreign: u64,
-    /// The first of the dead letters that count as `republished`, `skipped` or `missing`.
-    pub missing_originals: Vec<MissingOriginal>,
-}
-
-impl RedriveReport {
-    fn list_missing(&mut self, missing: MissingOriginal) {
-        if self.missing_originals.len() < MISSING_LISTED_MAX {
-            self.missing_originals.push(missing);
-        }
-    }
-}
-
-/// An original that can't be delivered again from its place in the log.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct MissingOriginal {
-    pub topic: String,
-    pub partition: u32,
-    pub offset: i64,
-    pub reason: MissingReason,
-    /// True if the dead letter has a copy, and the queue reads a topic of the original's name that is not compacted.
-    pub can_be_republished: bool,
-}
-
-/// The reason why an original can't be delivered again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum MissingReason {
-    /// Retention, compaction or an administrator has deleted the record.
-    RecordDeleted,
-    /// An unclean election has truncated the record, and another one may have its offset.
-    Truncated,
-    /// The topic was deleted and created again, so the offset is that of another record.
-    OtherTopicId,
-    /// The topic was restored from a backup that ends before the record.
-    NotRestored,
-    /// The queue has no start offset in a topic of that name.
-    TopicNotRead,
-    /// The user may not ask about the topic, so the original may be intact. Such a dead letter is never passed over.
-    TopicNotAuthorized,
-}
-
-impl std::fmt::Display for MissingReason {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::RecordDeleted => "the log does not have it any more",
-            Self::Truncated => "an unclean election has truncated it",
-            Self::OtherTopicId => "its topic was deleted and created again",
-            Self::NotRestored => "its topic was restored from a backup that ends before it",
-            Self::TopicNotRead => {
-                "its topic was deleted, or the queue does not read it; a restored topic has to be added \
-                                   to the queue again, with `highwater queue create --topic`"
-            }
-            Self::TopicNotAuthorized => "you are not authorized to describe its topic",
-        })
-    }
-}
-
-/// The reason why a redrive has stopped. What it has done before is in its report.
-#[derive(Debug, thiserror::Error)]
-pub enum RedriveError {
-    #[error(transparent)]
-    Admin(#[from] AdminError),
-    #[error(transparent)]
-    Consume(#[from] ConsumeError),
-    #[error(transparent)]
-    Commit(#[from] CommitError),
-    #[error(transparent)]
-    Produce(#[from] ProduceError),
-    #[error(transparent)]
-    Setting(#[from] InvalidSetting),
-    #[error("no dead letter of {topic}/{partition} came within {waited:?}: {reason}")]
-    Silence { topic: String, partition: PartitionId, waited: Duration, reason: String },
-    #[error(
-        "the offsets {first} to {last} of {topic}/{partition} were deleted before a redrive had read them, so their \
-         records can't be redriven; `highwater queue redrive --skip-missing` continues after them"
-    )]
-    Gap { topic: String, partition: PartitionId, first: i64, last: i64 },
-    #[error("another redrive is still running after {waited:?}, or another consumer is a member of group {group:?}")]
-    Busy { group: String, waited: Duration },
+    /// After this time the redrive fails at the end of its current batch, or at the latest a `timeout` later.
+    pub deadline: Option<Instant>,
 }
 
 /// The partition and the offset of an original.
@@ -166,6 +72,25 @@ fn place_of(letter: &DeadLetter<'_>) -> Place {
 }
 
 impl Redrive {
+    /// Describes a redrive of all dead letters of a queue, which stops at a missing original.
+    pub async fn of_queue(client: &Client, queue: &str, timeout: Duration) -> Result<Self, QueueError> {
+        let config = ShareConfig::parse_lenient(&fetch_configs(&client.admin(), queue).await?);
+        if config.drops_dead_records {
+            return Err(QueueError::DropsDeadRecords(queue.to_owned()));
+        }
+        Ok(Self {
+            group: queue.to_owned(),
+            dead_letter_topic: config.dead_letter_topic.map(|topic| topic.to_string()),
+            pending_max: config.pending_max,
+            records_max: u64::MAX,
+            republishes: false,
+            skips_missing: false,
+            is_dry_run: false,
+            timeout,
+            deadline: None,
+        })
+    }
+
     /// Redrives the dead letters, and counts them in `report`, also if it fails half way. Waits while another redrive
     /// of the queue runs.
     pub async fn run(&self, client: &Client, report: &mut RedriveReport) -> Result<(), RedriveError> {
@@ -176,7 +101,11 @@ impl Redrive {
             return self.redrive_all(client, topic, left, None, report).await;
         }
         let (progress, member) = Box::pin(Progress::lock(client, self, topic)).await?;
-        let result = self.redrive_all(client, topic, left, Some(&progress), report).await;
+        let redriving = Box::pin(self.redrive_all(client, topic, left, Some(&progress), report));
+        let result = match self.deadline {
+            Some(at) => timeout_at(at + self.timeout, redriving).await.unwrap_or(Err(RedriveError::TimedOut)),
+            None => redriving.await,
+        };
         let closed = member.close().await;
         result.and(closed.map_err(RedriveError::from))
     }
@@ -277,6 +206,9 @@ impl RedriveRun<'_> {
         let mut is_stopped = false;
         let mut last_progress = Instant::now();
         while self.left > 0 && consumer.position(topic, partition).is_some_and(|at| at.offset < range.end) {
+            if self.options.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+                return Err(RedriveError::TimedOut);
+            }
             let records = consumer.poll(POLL_WAIT).await?;
             let (letters, Some(read_to)) = self.select_letters(&records, range.end) else {
                 if last_progress.elapsed() > *timeout {

@@ -37,7 +37,7 @@ impl ClientIdentity {
 /// A service in a broker that sends requests to the cluster on behalf of its own clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Relay {
-    /// The gRPC service `Records`.
+    /// The gRPC services `Records` and `Groups`.
     Gateway,
     /// `Records`, for a publisher with an id. It may also use the group and the transactional id that it keeps for the
     /// publisher.
@@ -110,14 +110,24 @@ pub trait Authorizer: Send + Sync {
 pub trait UsageMeter: Send + Sync {
     /// Charges the client for `amount`, and returns how long it has to wait. An `amount` of 0 only asks for that time.
     fn charge(&self, client: &ClientIdentity, key: QuotaKey, amount: usize) -> Duration;
+
+    /// Returns whether this quota limits the client.
+    fn has_quota(&self, client: &ClientIdentity, key: QuotaKey) -> bool;
 }
 
-/// Remembers the errors that clients get, so that `highwater explain` finds those that last.
+/// Remembers the traffic and the errors of one client, for `highwater client list` and `highwater explain`.
 ///
-/// A service that uses the cluster as a node gets its errors in its own name. It notes here which client they were for.
-pub trait ErrorLog: Send + Sync {
-    /// Notes that a request of the client about a topic has failed. `message` is what the client was told.
-    fn note_topic_error(&self, client: &ClientIdentity, topic: &str, code: ErrorCode, message: &str);
+/// Brokers do not count the requests that a service sends for its clients. So the service notes here what each client
+/// has sent and got. A server passes an `Arc<dyn ActivityLog>` with each call.
+pub trait ActivityLog: Send + Sync {
+    /// Notes a request with records.
+    fn note_received(&self, bytes: usize);
+
+    /// Notes a response to a reader or a worker.
+    fn note_sent(&self, bytes: usize);
+
+    /// Notes that a request about a topic has failed. `message` is what the client was told.
+    fn note_topic_error(&self, topic: &str, code: ErrorCode, message: &str);
 }
 
 #[cfg(test)]

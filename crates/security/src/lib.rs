@@ -49,7 +49,7 @@
 //! # What else is here
 //!
 //! - [`PrincipalRules`] name a client by the certificate that it shows.
-//! - An [`Authorizer`], a [`UsageMeter`] and an [`ErrorLog`] serve the services that act for clients.
+//! - An [`Authorizer`], a [`UsageMeter`] and an [`ActivityLog`] serve the services that act for clients.
 //! - [`ScramClientFirst`] begins the server's side of an authentication exchange with a password, and [`ScramClient`]
 //!   the client's.
 //! - [`Quotas`] say how much a client may use, and a [`TokenBucket`] how long it has to wait once it has used more.
@@ -67,7 +67,7 @@ pub use acl::{
     Acl, AclError, AclFilter, AclValueError, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission,
     ResourceType,
 };
-pub use client::{Authorizer, ClientIdentity, ErrorLog, Relay, ShareOwner, UsageMeter, fits_share};
+pub use client::{ActivityLog, Authorizer, ClientIdentity, Relay, ShareOwner, UsageMeter, fits_share};
 pub use index::AclIndex;
 pub use principal::{Principal, PrincipalError, UnmatchablePrincipal};
 pub use principal_rules::{PrincipalRules, PrincipalRulesError};

@@ -112,7 +112,7 @@ impl Broker {
         let link = ClusterLink::start(link_config, env.clone());
         let others = Arc::new(GrpcBrokers::new(link.peers().clone()));
         let joined = parts.join_cluster(&link, events, others, tokens, &env)?;
-        let health = Health::new(&[highwater_gateway::SERVICE_NAME]).await;
+        let health = Health::new(&highwater_gateway::SERVICE_NAMES).await;
         let api = joined.api.clone();
         let coordinators = Arc::clone(&joined.coordinators);
         let mirrors = MirrorService::start(api.clone(), coordinators, sources, &parts.replicas.tasks, &parts.mirrors);
@@ -362,7 +362,6 @@ fn gateway(api: &BrokerApi, internal_port: u16) -> Gateway {
     let control = ClientControl {
         access: api.access.clone(),
         quotas,
-        errors: api.clients.clone(),
         auto_create: Arc::new(move |client, topic| broker.auto_create_topic(client, topic)),
     };
     let env = Env { clock: Arc::new(api.clock.clone()), ..api.env.clone() };

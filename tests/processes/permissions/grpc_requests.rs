@@ -13,6 +13,7 @@ use highwater_proto::v1::backups_client::BackupsClient;
 use highwater_proto::v1::cluster_configs_client::ClusterConfigsClient;
 use highwater_proto::v1::coordinator_client::CoordinatorClient;
 use highwater_proto::v1::data_client::DataClient;
+use highwater_proto::v1::groups_client::GroupsClient;
 use highwater_proto::v1::insight_client::InsightClient;
 use highwater_proto::v1::metadata_client::MetadataClient;
 use highwater_proto::v1::mirrors_client::MirrorsClient;
@@ -135,7 +136,10 @@ fn work(target: &Target) -> WorkRequest {
 }
 
 pub(super) fn rows() -> Vec<Row> {
-    [records(), topics(), groups(), queues(), transactions(), cluster()].into_iter().flatten().collect()
+    [records(), topics(), groups(), queues(), groups_at_any_broker(), transactions(), cluster()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 #[rustfmt::skip]
@@ -292,6 +296,35 @@ fn queues() -> Vec<Row> {
             let set = [("errors.deadletterqueue.topic.name".to_owned(), "dlq.billing".to_owned())].into();
             message!(AlterGroupConfigsRequest { group_id: GROUP.into(), set: set })
         }).needs(&[Requirement::group(AlterConfigs), Requirement(Write, ResourceType::Topic, "dlq.billing")]),
+    ]
+}
+
+#[rustfmt::skip]
+fn groups_at_any_broker() -> Vec<Row> {
+    let [describe_group, read, delete] = [Describe, Read, Delete].map(Requirement::group);
+    let describe_configs = Requirement::group(DescribeConfigs);
+    let list = || grpc!(GroupsClient.list_groups, |target| ListGroupsRequest {});
+    let get_group = || grpc!(GroupsClient.get_group, |target| GetGroupRequest { group_id: GROUP.into() });
+    vec![
+        list().shows(&[], describe_group, GROUP),
+        list().shows(&[], read, GROUP),
+        get_group().needs(&[describe_group]),
+        get_group().shows(&[describe_group], Requirement::topic(Describe), "GroupProgress"),
+        grpc!(GroupsClient.reset_offsets, |target| {
+            let to = Some(ReadStart { at: Some(read_start::At::Earliest(true)) });
+            message!(ResetOffsetsRequest { group_id: GROUP.into(), topic: target.topic.into(), to: to, dry_run: true })
+        }).needs(&[read, Requirement::topic(Read)]),
+        grpc!(GroupsClient.delete_group, |target| DeleteGroupRequest { group_id: GROUP.into() }).needs(&[delete]),
+        // This request is invalid. The tests of `crates/server` check the further permissions that a new queue needs.
+        grpc!(GroupsClient.create_queue, |target| {
+            let configs = [("share.auto.offset.reset".to_owned(), "latest".to_owned())].into();
+            message!(CreateQueueRequest { group_id: GROUP.into(), topics: vec![target.topic.into()], configs: configs })
+        }).needs(&[read, describe_configs, Requirement::topic(Read)]),
+        grpc!(GroupsClient.get_queue, |target| GetQueueRequest { group_id: GROUP.into() }).needs(&[describe_group]),
+        grpc!(GroupsClient.redrive_queue, |target| message!(RedriveQueueRequest { group_id: GROUP.into() }))
+            .needs(&[read, describe_configs]),
+        grpc!(GroupsClient.delete_queue, |target| DeleteQueueRequest { group_id: GROUP.into() })
+            .needs(&[delete, Requirement::group(AlterConfigs)]),
     ]
 }
 

@@ -26,6 +26,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
         "queue",
         "insight",
         "records",
+        "groups",
         "backup",
         "cluster_configs",
         "mirror",

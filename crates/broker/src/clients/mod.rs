@@ -28,7 +28,7 @@ use highwater_metadata::ClusterImage;
 use highwater_metrics::Counter;
 use highwater_record::BatchHeader;
 use highwater_replica::partition::PartitionError;
-use highwater_security::{ClientIdentity, ErrorLog, Principal};
+use highwater_security::{ActivityLog, Principal};
 use highwater_types::{ErrorCode, Offset, TimestampMs, TopicPartition};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -77,7 +77,8 @@ struct ClientState {
     reads: Reads,
 }
 
-/// A connection of a Kafka client, or a stream of a gRPC client. It counts as open until this is dropped.
+/// A connection of a Kafka client or to the service `Records`, or a stream of another gRPC service. It counts as open
+/// until this is dropped.
 pub struct ClientConnection {
     /// `None`: the caller is a node.
     client: Option<Arc<Client>>,
@@ -233,12 +234,6 @@ impl Clients {
     }
 }
 
-impl ErrorLog for Clients {
-    fn note_topic_error(&self, client: &ClientIdentity, topic: &str, code: ErrorCode, message: &str) {
-        self.note_error(&Caller::local().acting_for(client.clone()), code, ResourceKind::Topic, topic, &message);
-    }
-}
-
 impl Client {
     fn counts(&self) -> [u64; 6] {
         self.traffic.each_ref().map(Counter::get)
@@ -331,6 +326,23 @@ impl ClientConnection {
         if let Some(client) = &self.client {
             client.state.lock().rejections.note(code, kind, resource, why);
         }
+    }
+}
+
+impl ActivityLog for ClientConnection {
+    fn note_received(&self, bytes: usize) {
+        if let Some([bytes_in, _, batches_in, ..]) = self.client.as_ref().map(|client| &client.traffic) {
+            bytes_in.add(bytes as u64);
+            batches_in.inc();
+        }
+    }
+
+    fn note_sent(&self, bytes: usize) {
+        self.note_acquired(bytes);
+    }
+
+    fn note_topic_error(&self, topic: &str, code: ErrorCode, message: &str) {
+        self.note(code, ResourceKind::Topic, topic, &message);
     }
 }
 

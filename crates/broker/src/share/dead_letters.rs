@@ -251,7 +251,7 @@ impl LedSharePartition {
     }
 
     /// Returns the batch of one dead letter. `None`: a copy of the `original` has too many headers, or more than
-    /// `bytes_max` even when it is compressed.
+    /// `bytes_max` even when it is compressed. The worker's reason is left out if only that does not fit.
     fn encode_within(
         &self,
         bytes_max: usize,
@@ -259,33 +259,36 @@ impl LedSharePartition {
         letter: &DeadLetter,
         original: Option<&Record>,
     ) -> Result<Option<Bytes>, BatchError> {
-        let reason = match letter.reason {
-            DeadReason::Rejected => "a worker or an operator has rejected the record",
-            DeadReason::Exhausted => "the record has reached share.delivery.count.limit",
-        };
-        let Some(record) = original else {
-            return self.encode(source, letter, reason, None, Compression::None).map(Some);
-        };
-        if record.headers.len() + ADDED_HEADERS_MAX > highwater_record::HEADERS_MAX as usize {
+        if original
+            .is_some_and(|record| record.headers.len() + ADDED_HEADERS_MAX > highwater_record::HEADERS_MAX as usize)
+        {
             return Ok(None);
         }
         for compression in [Compression::None, Compression::Zstd] {
-            let copy = self.encode(source, letter, reason, original, compression);
-            if copy.as_ref().is_ok_and(|copy| copy.len() <= bytes_max) {
-                return copy.map(Some);
+            match self.encode(source, letter, original, compression) {
+                Ok(batch) if batch.len() <= bytes_max => return Ok(Some(batch)),
+                // Without a copy and a reason, nothing can be left out. The append reports the size.
+                smallest if original.is_none() && letter.failure.is_none() => return smallest.map(Some),
+                _ => {}
             }
         }
-        Ok(None)
+        if letter.failure.is_none() {
+            return Ok(None);
+        }
+        self.encode_within(bytes_max, source, &DeadLetter { failure: None, ..letter.clone() }, original)
     }
 
     fn encode(
         &self,
         source: &TopicState,
         letter: &DeadLetter,
-        message: &str,
         original: Option<&Record>,
         compression: Compression,
     ) -> Result<Bytes, BatchError> {
+        let message = match letter.reason {
+            DeadReason::Rejected => "a worker or an operator has rejected the record",
+            DeadReason::Exhausted => "the record has reached share.delivery.count.limit",
+        };
         let epoch = self.partition.epochs_as_leader(self.epoch).ok().and_then(|epochs| epochs.epoch_at(letter.offset));
         let mut added = vec![
             (dead_letter::TOPIC, source.name.to_string()),
@@ -298,9 +301,12 @@ impl LedSharePartition {
             (dead_letter::LEADER_EPOCH, epoch.map_or(-1, |epoch| epoch.get()).to_string()),
         ];
         added.extend(original.map(|_| (dead_letter::IS_COPY, true.to_string())));
-        // A producer could otherwise make a redrive deliver another record than its own.
-        let is_reserved =
-            |name: &[u8]| name == DELIVER_AT_HEADER.as_bytes() || added.iter().any(|(ours, _)| ours.as_bytes() == name);
+        added.extend(letter.failure.as_ref().map(|reason| (dead_letter::FAILURE_REASON, reason.as_str().to_owned())));
+        // A producer could otherwise make a redrive deliver another record than its own, or speak for the worker.
+        let is_reserved = |name: &[u8]| {
+            let ours = added.iter().map(|(ours, _)| *ours);
+            ours.chain([DELIVER_AT_HEADER, dead_letter::FAILURE_REASON]).any(|reserved| reserved.as_bytes() == name)
+        };
         let copied = original.into_iter().flat_map(|original| &original.headers);
         let copied =
             copied.filter(|header| !is_reserved(&header.name)).map(|header| (&*header.name, header.value.as_deref()));

@@ -265,11 +265,13 @@ impl LedSharePartition {
     fn after_change(&self, state: &mut State, now: Now) {
         let Some(loaded) = &mut state.loaded else { return };
         let before = loaded.counted_records;
-        let records = loaded.queue.unfinished();
+        let records = loaded.queue.memory_in_records();
         let count = |sum: &AtomicUsize| sum.fetch_add(records.wrapping_sub(before), Relaxed) + records - before;
         let usage = WindowUsage { of_group: count(&self.group_records), total: count(&self.shares.window_records) };
         loaded.counted_records = records;
-        loaded.has_memory = !loaded.is_coordinator_full && !usage.is_full(self.shares.limits.share_state_bytes_max);
+        let is_full = usage.is_full(self.shares.limits.share_state_bytes_max);
+        loaded.has_memory = !loaded.is_coordinator_full && !is_full;
+        loaded.queue.set_memory_full(is_full);
         if loaded.queue.needs_save() {
             self.save_needed.notify_one();
         }

@@ -5,15 +5,14 @@ mod create;
 mod describe;
 mod intervene;
 mod list;
+mod messages;
 mod redrive;
 mod work;
 
 use clap::{Args, Subcommand};
-use highwater_client::{
-    Admin, ErrorCode, GroupAlteration, GroupDescription, GroupProtocol, Intervention, PartitionId, QueuePartition,
-    StartAt,
-};
-use highwater_record_tools::{PlannedReset, StartPosition, apply_queue_reset, plan_queue_reset};
+use highwater_client::{Admin, GroupDescription, GroupProtocol, Intervention, PartitionId, QueuePartition};
+use highwater_record_tools::queue::{delete_queue, find_queue, other_offsets};
+use highwater_record_tools::{StartPosition, apply_queue_reset, plan_queue_reset};
 use highwater_types::share::DEAD_LETTER_TOPIC_KEY;
 use highwater_types::shell::quote;
 use highwater_types::words::find_similar;
@@ -21,7 +20,7 @@ use highwater_types::words::find_similar;
 pub use self::describe::print_description;
 pub use self::list::fetch_totals;
 
-use self::configs::{Configs, fetch_configs};
+use self::messages::print_warnings;
 use crate::args::{ConfirmArgs, ConnectArgs, block_on, run_until_signal};
 use crate::commands::consume::now;
 use crate::commands::group::print_resets;
@@ -133,25 +132,6 @@ impl Queue {
     }
 }
 
-/// Returns a queue with its members, or `None` if no group has this id. Fails if a consumer group has it.
-async fn find_queue(admin: &Admin, queue: &str) -> Outcome<Option<GroupDescription>> {
-    let is_consumer_group = match admin.describe_group(queue).await {
-        Ok(found) if found.group.protocol == GroupProtocol::Share => return Ok(Some(found)),
-        Ok(_) => true,
-        // A consumer group that never had members consists only of its offsets.
-        Err(error) if error.code == ErrorCode::GroupIdNotFound => !admin.group_offsets(queue).await?.is_empty(),
-        Err(error) => return Err(error.into()),
-    };
-    if is_consumer_group {
-        return Err(Failure::failed(format!(
-            "{queue:?} is a consumer group, and a queue can't have the same name; `highwater group describe {}` shows \
-             it",
-            quote(queue)
-        )));
-    }
-    Ok(None)
-}
-
 /// Returns a queue with its members. Fails if there is none.
 async fn require_queue(admin: &Admin, queue: &str) -> Outcome<GroupDescription> {
     match find_queue(admin, queue).await? {
@@ -169,14 +149,6 @@ async fn unknown_queue(admin: &Admin, queue: &str) -> Failure {
         None => format!("`highwater queue create {} --topic TOPIC` creates it", quote(queue)),
     };
     Failure::failed(format!("queue {queue:?} does not exist; {hint}"))
-}
-
-/// Warns of the partitions in which a queue does not begin at the offset that the user has stated.
-fn warn_of_other_offsets(topic: &str, wanted: StartAt, planned: &[PlannedReset]) {
-    let StartAt::Offset(wanted) = wanted else { return };
-    for PlannedReset { partition, after, .. } in planned.iter().filter(|reset| reset.after != wanted) {
-        print_message(format!("warning: {topic}/{partition} has no offset {wanted}, so the queue starts at {after}"));
-    }
 }
 
 impl ResetOffsets {
@@ -199,7 +171,7 @@ impl ResetOffsets {
             confirm_dropping_dead_letters(self.confirm, current.iter().filter(is_reset))?;
             apply_queue_reset(&admin, queue, topic_id, &planned).await?;
         }
-        warn_of_other_offsets(topic, self.to.start_at(now()), &planned);
+        print_warnings(other_offsets(topic, self.to.start_at(now()), &planned));
         print_resets(self.output, &planned)?;
         if self.dry_run {
             print_message("nothing was changed (--dry-run)");
@@ -239,22 +211,4 @@ fn confirm_dropping_dead_letters<'a>(
         return Ok(());
     }
     crate::prompt::confirm(&format!("This drops {pending} dead letter(s) that are not in a dead-letter topic."))
-}
-
-/// Deletes a queue and then its configs, which it returns. Returns `None` if neither exists. After a failure, a second
-/// call deletes what is left.
-pub async fn delete_queue(admin: &Admin, queue: &str) -> Outcome<Option<Configs>> {
-    let exists = find_queue(admin, queue).await?.is_some();
-    let configs = fetch_configs(admin, queue).await?;
-    // The group goes first, because that fails while it has workers. They must not go on without their configs.
-    if exists {
-        admin.delete_group(queue).await?;
-    }
-    if !configs.is_empty() {
-        let unset = configs.keys().fold(GroupAlteration::new(), GroupAlteration::unset);
-        let left =
-            |error| Failure::from(error).with_note("the queue's configs were not deleted; run this command again");
-        admin.alter_group_configs(queue, unset).await.map_err(left)?;
-    }
-    Ok((exists || !configs.is_empty()).then_some(configs))
 }

@@ -189,6 +189,11 @@ impl Admin {
         Ok(topics)
     }
 
+    /// Returns whether the client's metadata has the topic, and its user may see it. Asks no broker.
+    pub fn knows_topic(&self, name: &str) -> bool {
+        self.client.image().topic(name).is_some() && self.client.may_see_topic(name)
+    }
+
     /// Returns a topic: its partitions with leaders and replicas, and the configs that were set on it.
     pub async fn describe_topic(&self, name: &str) -> Result<TopicMetadata, AdminError> {
         let what = format!("describe topic {name:?}");

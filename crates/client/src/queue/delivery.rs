@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use highwater_types::share::{AcknowledgeType, RELEASE_DELAY_MAX};
+use highwater_types::share::{AcknowledgeType, FailureReason, RELEASE_DELAY_MAX};
 use highwater_types::{ErrorCode, LeaderEpoch, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -21,6 +21,7 @@ pub struct QueueDelivery {
     record: ConsumerRecord,
     lock: Lock,
     exchange: Arc<Exchange>,
+    reason: Option<FailureReason>,
     is_acknowledged: bool,
 }
 
@@ -33,7 +34,7 @@ pub struct Confirmation(oneshot::Receiver<Result<(), AcknowledgeError>>);
 
 impl QueueDelivery {
     pub(super) fn new(Acquired { record, lock }: Acquired, exchange: Arc<Exchange>) -> Self {
-        Self { record, lock, exchange, is_acknowledged: false }
+        Self { record, lock, exchange, reason: None, is_acknowledged: false }
     }
 
     /// Returns the record.
@@ -76,6 +77,15 @@ impl QueueDelivery {
         self.lock.deadline()
     }
 
+    /// States why the work has failed, for the following [`reject`](Self::reject) or [`release`](Self::release). If
+    /// that makes the record a dead letter, its header `highwater-failure-reason` has the first 1,024 bytes of the
+    /// text. The header is missing if the partition's leader changes before the dead letter is written.
+    #[must_use = "the delivery is released if it is dropped"]
+    pub fn with_reason(mut self, reason: &str) -> Self {
+        self.reason = FailureReason::new(reason);
+        self
+    }
+
     /// Says that the record is processed. Once that is confirmed, the record is not delivered again.
     pub fn accept(self) -> Confirmation {
         self.finish(AcknowledgeType::Accept)
@@ -107,14 +117,19 @@ impl QueueDelivery {
     /// [`lock_duration`](Self::lock_duration) from this call.
     pub fn renew(&self) -> Confirmation {
         let (reply, confirmation) = oneshot::channel();
-        self.exchange.decide(Decision { lock: self.lock, kind: AcknowledgeType::Renew, reply: Some(reply) });
+        self.exchange.decide(Decision {
+            lock: self.lock,
+            kind: AcknowledgeType::Renew,
+            reason: None,
+            reply: Some(reply),
+        });
         Confirmation(confirmation)
     }
 
     fn finish(mut self, kind: AcknowledgeType) -> Confirmation {
         self.is_acknowledged = true;
         let (reply, confirmation) = oneshot::channel();
-        self.exchange.decide(Decision { lock: self.lock, kind, reply: Some(reply) });
+        self.exchange.decide(Decision { lock: self.lock, kind, reason: self.reason.take(), reply: Some(reply) });
         Confirmation(confirmation)
     }
 }
@@ -122,7 +137,8 @@ impl QueueDelivery {
 impl Drop for QueueDelivery {
     fn drop(&mut self) {
         if !self.is_acknowledged {
-            self.exchange.decide(Decision { lock: self.lock, kind: AcknowledgeType::Release, reply: None });
+            let reason = self.reason.take();
+            self.exchange.decide(Decision { lock: self.lock, kind: AcknowledgeType::Release, reason, reply: None });
         }
     }
 }

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use highwater_types::share::AcknowledgeType;
+use highwater_types::share::{AcknowledgeType, FailureReason};
 use highwater_types::{ErrorCode, Offset, TopicPartition};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -16,6 +16,7 @@ use crate::{AcknowledgeError, ConsumeError, StalledPartition};
 pub(super) struct Decision {
     pub lock: Lock,
     pub kind: AcknowledgeType,
+    pub reason: Option<FailureReason>,
     /// `None` if nobody waits for the result.
     pub reply: Option<oneshot::Sender<Result<(), AcknowledgeError>>>,
 }
@@ -23,6 +24,11 @@ pub(super) struct Decision {
 impl Decision {
     pub fn is_renewal(&self) -> bool {
         self.kind == AcknowledgeType::Renew
+    }
+
+    /// Returns why the work has failed. Empty if the application has not said so.
+    pub fn reason(&self) -> &str {
+        self.reason.as_ref().map_or("", FailureReason::as_str)
     }
 
     /// Completes the decision's confirmation.
@@ -187,7 +193,8 @@ impl Exchange {
     pub fn refund_records(&self) -> Vec<Decision> {
         let mut state = self.state.lock();
         state.bytes = 0;
-        let refund = |Acquired { lock, .. }| Decision { lock, kind: AcknowledgeType::Refund, reply: None };
+        let refund =
+            |Acquired { lock, .. }| Decision { lock, kind: AcknowledgeType::Refund, reason: None, reply: None };
         state.records.drain(..).map(refund).collect()
     }
 

@@ -247,8 +247,15 @@ impl Partition {
 
     /// Takes the acknowledgements that can go to the leader in this request, as entries in the order of their offsets.
     /// Those whose lock may be lost get a separate entry, so that they do not fail the others. At most `singles_max` go
-    /// alone.
-    pub fn take_acks(&mut self, request: u64, session: u64, singles_max: usize, now: Instant) -> Vec<Vec<Ack>> {
+    /// alone. Their reasons use up `reason_bytes`, and those that do not fit wait for the next request.
+    pub fn take_acks(
+        &mut self,
+        request: u64,
+        session: u64,
+        singles_max: usize,
+        reason_bytes: &mut usize,
+        now: Instant,
+    ) -> Vec<Vec<Ack>> {
         // Renewals come first, because a record can be renewed and then finished.
         let mut renewals = [Vec::new(), Vec::new()];
         let mut finals = [Vec::new(), Vec::new()];
@@ -265,10 +272,13 @@ impl Partition {
                 || held.deadline <= now
                 || lock.session != session
                 || lock.leader_epoch < leader_epoch;
-            if (may_be_lost && is_fetching) || (ack.goes_alone && singles.len() >= singles_max) {
+            let has_no_room =
+                (ack.goes_alone && singles.len() >= singles_max) || ack.decision.reason().len() > *reason_bytes;
+            if (may_be_lost && is_fetching) || has_no_room {
                 self.waiting.push(ack);
                 continue;
             }
+            *reason_bytes -= ack.decision.reason().len();
             if !ack.decision.is_renewal() {
                 let is_release = matches!(
                     kind,
@@ -374,17 +384,24 @@ pub(super) fn entry_to_wire(id: TopicPartition, entry: &[Ack]) -> v1::PartitionA
             AcknowledgeType::Renew => (v1::AcknowledgeType::Renew, None),
         };
         let refund = decision.kind == AcknowledgeType::Refund;
-        let range =
-            v1::AcknowledgedRange { first_offset: offset, last_offset: offset, r#type: kind.into(), delay_ms, refund };
+        let reason = decision.reason();
         match ranges.last_mut() {
             // Two renewals can have the same offset.
             Some(last)
                 if offset <= last.last_offset + 1
-                    && (last.r#type, last.delay_ms, last.refund) == (range.r#type, delay_ms, refund) =>
+                    && (last.r#type(), last.delay_ms, last.refund, &*last.reason)
+                        == (kind, delay_ms, refund, reason) =>
             {
                 last.last_offset = offset;
             }
-            _ => ranges.push(range),
+            _ => ranges.push(v1::AcknowledgedRange {
+                first_offset: offset,
+                last_offset: offset,
+                r#type: kind.into(),
+                delay_ms,
+                refund,
+                reason: reason.to_owned(),
+            }),
         }
     }
     v1::PartitionAcknowledgements { topic_id: topic_id_bytes(id.topic), partition: id.partition.get(), ranges }

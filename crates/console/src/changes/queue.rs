@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use highwater_client::Intervention;
-use highwater_record_tools::{
-    MissingReason, QueueRecord, QueueRecordError, Redrive, RedriveError, RedriveReport, redrive_group,
-};
+use highwater_record_tools::{MissingReason, QueueRecord, QueueRecordError, Redrive, RedriveReport, redrive_group};
 use highwater_security::{Operation, ResourceType};
 use highwater_types::share::RecordState;
 use highwater_types::shell::quote;
 use highwater_types::words::count;
-use highwater_types::{ErrorCode, GroupId, Outcome, RequestError};
+use highwater_types::{GroupId, RequestError};
 use maud::html;
 
 use super::{Applied, Change, Done, request_error};
@@ -58,6 +56,7 @@ impl RedriveDeadLetters {
             skips_missing: false,
             is_dry_run: false,
             timeout: REDRIVE_TIMEOUT,
+            deadline: None,
         })
     }
 }
@@ -105,7 +104,7 @@ impl Change for RedriveDeadLetters {
         let dry_run = Redrive { is_dry_run: true, ..self.authorize_topics(context).await? };
         let _permit = context.wait_to_read().await?;
         let mut report = RedriveReport::default();
-        Box::pin(dry_run.run(&context.client().await?, &mut report)).await.map_err(redrive_error)?;
+        Box::pin(dry_run.run(&context.client().await?, &mut report)).await.map_err(RequestError::from)?;
         check_sees_originals(&report)?;
         let missing = report
             .missing_originals
@@ -149,7 +148,7 @@ impl Change for RedriveDeadLetters {
         });
         let (report, result) = task.await.map_err(|error| Problem::later(error.to_string()))?;
         let redriven = count(report.redriven, "dead letter");
-        result.map_err(redrive_error).map_err(|error| RequestError {
+        result.map_err(RequestError::from).map_err(|error| RequestError {
             message: format!("The redrive stopped after {redriven}: {}", error.message),
             ..error
         })?;
@@ -167,19 +166,6 @@ fn check_sees_originals(report: &RedriveReport) -> Result<(), Problem> {
         return Err(Problem::not_allowed("A redrive requires `Read` on all topics of the queue."));
     }
     Ok(())
-}
-
-fn redrive_error(error: RedriveError) -> RequestError {
-    let (code, outcome) = match &error {
-        RedriveError::Admin(error) => (error.code, error.outcome),
-        RedriveError::Commit(error) => (error.code, error.outcome),
-        RedriveError::Produce(error) => (error.code, error.outcome),
-        RedriveError::Consume(error) => (error.code(), Outcome::NotApplied),
-        RedriveError::Setting(_) => (ErrorCode::InvalidRequest, Outcome::NotApplied),
-        RedriveError::Gap { .. } => (ErrorCode::Conflict, Outcome::NotApplied),
-        RedriveError::Silence { .. } | RedriveError::Busy { .. } => (ErrorCode::Unavailable, Outcome::NotApplied),
-    };
-    RequestError { outcome, ..RequestError::new(code, error.to_string()) }
 }
 
 /// Ends the lock, the back-off or the delay of one record.

@@ -50,6 +50,8 @@ pub struct DeadLetter {
     pub key: Option<String>,
     pub deliveries: Option<String>,
     pub reason: Option<String>,
+    /// The worker's own words for its failure.
+    pub failure: Option<String>,
 }
 
 /// Returns the newest dead letters of `group` in `topic`, if the viewer may read it. They count against the viewer's
@@ -98,6 +100,7 @@ impl DeadLetter {
             key: record.key.as_deref().map(shorten),
             deliveries: text(dead_letter::DELIVERY_COUNT),
             reason: text(dead_letter::MESSAGE),
+            failure: text(dead_letter::FAILURE_REASON),
         }
     }
 }

@@ -236,7 +236,10 @@ impl QueueView<'_> {
                             }
                             td.name.wide { (letter.key.as_deref().unwrap_or("–")) }
                             td.number.wide { (letter.deliveries.as_deref().unwrap_or("–")) }
-                            td.name { (letter.reason.as_deref().unwrap_or("–")) }
+                            td.name {
+                                (letter.reason.as_deref().unwrap_or("–"))
+                                @if let Some(failure) = &letter.failure { ": " (failure) }
+                            }
                         }
                     }
                 }
@@ -407,6 +410,7 @@ mod tests {
             key: Some("<key>".to_owned()),
             deliveries: Some("5".to_owned()),
             reason: None,
+            failure: Some("<declined>".to_owned()),
         };
         let page =
             page(true, DeadLetters::Newest { topic: TopicName::new("dlq.secret").unwrap(), letters: vec![letter] });
@@ -421,6 +425,7 @@ mod tests {
             "href=\"/topics/orders/records/2/33\"",
             "href=\"/topics/dlq.secret/records/0/5\"",
             "&lt;key&gt;",
+            "&lt;declined&gt;",
             "there is no topic dlq.secret",
         ];
         for text in expected {

@@ -82,6 +82,9 @@ impl SharePartition {
                     }
                     AcknowledgeType::Renew => renewed.push(offset),
                 }
+                if let Some(reason) = range.reason.as_ref().filter(|_| !revoked.contains(&offset)) {
+                    self.note_failure_reason(offset, reason);
+                }
             }
         }
         self.renew(member, renewed, now);
@@ -142,7 +145,7 @@ fn offsets(first: Offset, last: Offset) -> impl Iterator<Item = Offset> {
 
 fn check_ranges(ranges: &[Acknowledgement], end: Offset) -> Result<(), AcknowledgeError> {
     let mut lowest = Offset::ZERO;
-    for &Acknowledgement { first, last, kind } in ranges {
+    for &Acknowledgement { first, last, kind, .. } in ranges {
         if first < lowest || last < first {
             return Err(AcknowledgeError::Unordered { first, last });
         }

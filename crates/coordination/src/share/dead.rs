@@ -9,16 +9,19 @@
 //! A dead record has no key in the window. A redrive reads the key from the log again.
 
 use highwater_types::Offset;
+use highwater_types::share::FailureReason;
 
 use super::window::{Entry, Status};
 use super::{DeadReason, SharePartition};
 
 /// A record whose dead letter is to be written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeadLetter {
     pub offset: Offset,
     pub delivery_count: u16,
     pub reason: DeadReason,
+    /// What the worker has said about its failure.
+    pub failure: Option<FailureReason>,
 }
 
 impl SharePartition {
@@ -46,7 +49,7 @@ impl SharePartition {
         let due = self.dead.iter().take_while(move |(_, save)| is_due(**save));
         due.filter_map(|(offset, _)| match self.entry(*offset) {
             Entry { status: Status::Dead(reason), delivery_count, .. } => {
-                Some(DeadLetter { offset: *offset, delivery_count, reason })
+                Some(DeadLetter { offset: *offset, delivery_count, reason, failure: self.failure_reasons.get(*offset) })
             }
             _ => None,
         })
@@ -55,6 +58,7 @@ impl SharePartition {
     /// Finishes a record whose dead letter is committed.
     pub fn on_dead_letter_written(&mut self, offset: Offset) {
         if self.dead.remove(&offset).is_some() {
+            self.failure_reasons.remove(offset);
             self.counters.dead_letters += 1;
             self.dead_letters_written += 1;
             self.finish(offset);
@@ -79,6 +83,8 @@ impl SharePartition {
 
     fn keep_or_drop(&mut self, offset: Offset) {
         let entry = self.entry(offset);
+        // Only a record that waits for its dead letter has a reason, and that is noted after this.
+        self.failure_reasons.remove(offset);
         if self.config.drops_dead_records {
             self.dead.remove(&offset);
             self.finish(offset);

@@ -22,6 +22,7 @@
 mod acknowledge;
 mod admin;
 mod dead;
+mod failure_reasons;
 mod limits;
 mod locks;
 mod partition;

@@ -9,6 +9,7 @@ use highwater_types::mutation::{self, Mutation};
 use highwater_types::share::{AcquiredRange, QueueCounters, ShareConfig, ShareOrdering};
 use highwater_types::{LeaderEpoch, MemberId, Offset, TimestampMs};
 
+use super::failure_reasons::FailureReasons;
 use super::locks::Locks;
 use super::save::Unsaved;
 use super::window::{Entry, Status, Window};
@@ -47,6 +48,7 @@ pub struct SharePartition {
     pub(super) locks: Locks,
     /// The records on which the group has given up, with the save that has to be committed before their dead letter.
     pub(super) dead: BTreeMap<Offset, SaveNumber>,
+    pub(super) failure_reasons: FailureReasons,
     /// See [`StoredWindow::dead_letters`].
     pub(super) dead_letters_written: u64,
     pub(super) unsaved: Unsaved,
@@ -89,6 +91,7 @@ impl SharePartition {
             end: stored.end,
             locks: Locks::default(),
             dead: BTreeMap::new(),
+            failure_reasons: FailureReasons::default(),
             dead_letters_written: stored.dead_letters,
             unsaved: Unsaved::new(stored.end, is_truncated || stored.leader_epoch == LeaderEpoch::NONE),
             counters: QueueCounters::default(),

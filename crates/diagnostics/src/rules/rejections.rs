@@ -164,6 +164,12 @@ pub(super) fn remedy(report: &ClusterReport, rejection: &Rejection) -> (String, 
             let mirror = topic.mirror.as_ref().and_then(|mirror| mirror.mirror.as_deref());
             return (advice.to_owned(), mirror.map(commands::mirror_status));
         }
+        // The gateway rejects a record for this config. A leader has the same code for another limit.
+        (E::RecordTooLarge, Some(topic)) if rejection.reason.contains("max.message.bytes") => {
+            let max = format_bytes(topic.config().max_message_bytes.into());
+            let advice = format!("Send smaller records, or raise the topic's `max.message.bytes` from {max}.");
+            return (advice, Some(commands::describe_topic(&topic.name)));
+        }
         (E::RecordTooLarge, _) => "Send smaller records, or raise `limits.decompressed_bytes_max`.",
         (E::InvalidRecord | E::CorruptBatch | E::UnsupportedCompression, _) => {
             "Correct the producer, or change the topic's config that the error names."

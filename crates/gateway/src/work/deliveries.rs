@@ -7,8 +7,11 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use highwater_client::{Confirmation, ErrorCode, QueueDelivery};
+use highwater_limits::ByteShare;
 use highwater_proto::v1;
-use highwater_types::share::RELEASE_DELAY_MAX;
+use highwater_security::ShareOwner;
+use highwater_types::TopicPartition;
+use highwater_types::share::{FailureReason, RELEASE_DELAY_MAX};
 use tokio::time::Instant;
 use v1::WorkDecision as Decision;
 
@@ -27,23 +30,30 @@ pub(super) struct Deliveries {
     last_id: u64,
     /// Whether the client has yet to decide on the last delivery, even if its lock has expired.
     awaits_decision: bool,
-    /// The results that are not known yet.
-    pending: FuturesUnordered<BoxFuture<'static, v1::WorkResult>>,
+    /// The results that are not known yet, with one future for each partition of an acknowledgement. A leader confirms
+    /// those together, and a partition without a leader delays no other.
+    pending: FuturesUnordered<BoxFuture<'static, Vec<v1::WorkResult>>>,
+    /// The number of those results.
+    pending_results: usize,
     /// The results that were not sent yet.
     results: VecDeque<v1::WorkResult>,
     records_max: usize,
+    /// The client's share of the memory, for the reasons of the pending decisions.
+    memory: ByteShare<ShareOwner>,
 }
 
 impl Deliveries {
-    pub fn new(records_max: usize, base: u64) -> Self {
+    pub fn new(records_max: usize, base: u64, memory: ByteShare<ShareOwner>) -> Self {
         Self {
             held: BTreeMap::new(),
             base,
             last_id: base,
             awaits_decision: false,
             pending: FuturesUnordered::new(),
+            pending_results: 0,
             results: VecDeque::new(),
             records_max,
+            memory,
         }
     }
 
@@ -83,36 +93,48 @@ impl Deliveries {
     pub fn acknowledge(&mut self, request: &v1::WorkAcknowledge) -> Result<(), v1::Error> {
         self.check(request)?;
         let delay = request.delay_ms.map(|ms| Duration::from_millis(ms.into()));
-        let finish = |(delivery, _): (QueueDelivery, Instant)| match (request.decision(), delay) {
-            (Decision::Accept, _) => delivery.accept(),
-            (Decision::Reject, _) => delivery.reject(),
-            (_, Some(delay)) => delivery.release_after(delay),
-            (_, None) => delivery.release(),
+        let decision = request.decision();
+        let reason = if matches!(decision, Decision::Reject | Decision::Release) { &*request.reason } else { "" };
+        let finish = |(delivery, _): (QueueDelivery, Instant)| {
+            let partition = partition_of(&delivery);
+            let delivery = delivery.with_reason(reason);
+            let confirmation = match (decision, delay) {
+                (Decision::Accept, _) => delivery.accept(),
+                (Decision::Reject, _) => delivery.reject(),
+                (_, Some(delay)) => delivery.release_after(delay),
+                (_, None) => delivery.release(),
+            };
+            (partition, confirmation)
         };
+        let mut by_partition: BTreeMap<TopicPartition, Vec<(u64, Confirmation)>> = BTreeMap::new();
         for &delivery_id in &request.delivery_ids {
-            let confirmation = if request.decision() == Decision::Renew {
+            let decided = if decision == Decision::Renew {
                 self.renew(delivery_id)
             } else {
                 self.awaits_decision &= delivery_id != self.last_id;
                 self.held.remove(&delivery_id).map(finish)
             };
-            let result = v1::WorkResult { delivery_id, decision: request.decision, error: None };
-            if let Some(confirmation) = confirmation {
-                let error = confirmation.map(|confirmed| confirmed.err().map(|error| error.into_error()));
-                self.pending.push(error.map(move |error| v1::WorkResult { error, ..result }).boxed());
+            if let Some((partition, confirmation)) = decided {
+                by_partition.entry(partition).or_default().push((delivery_id, confirmation));
             } else {
                 let message = "this delivery was acknowledged already, or its lock has expired";
                 let error = Some(v1::Error::new(ErrorCode::InvalidRecordState, message));
-                self.results.push_back(v1::WorkResult { error, ..result });
+                self.results.push_back(v1::WorkResult { delivery_id, decision: request.decision, error });
             }
+        }
+        let reason_bytes = reason.len().min(FailureReason::BYTES_MAX);
+        for confirmations in by_partition.into_values() {
+            self.pending_results += confirmations.len();
+            let charge = (reason_bytes > 0).then(|| self.memory.charge(reason_bytes * confirmations.len()));
+            self.pending.push(collect_results(confirmations, decision).inspect(|_| drop(charge)).boxed());
         }
         Ok(())
     }
 
-    fn renew(&mut self, id: u64) -> Option<Confirmation> {
+    fn renew(&mut self, id: u64) -> Option<(TopicPartition, Confirmation)> {
         let (delivery, drop_at) = self.held.get_mut(&id)?;
         *drop_at = Instant::now() + delivery.lock_duration() * KEPT_FOR_LOCKS;
-        Some(delivery.renew())
+        Some((partition_of(delivery), delivery.renew()))
     }
 
     fn check(&self, request: &v1::WorkAcknowledge) -> Result<(), v1::Error> {
@@ -140,7 +162,7 @@ impl Deliveries {
 
     /// Returns whether another acknowledgement may be read. The limit allows a renewal and a decision for each record.
     pub fn has_room_for_results(&self) -> bool {
-        self.pending.len() + self.results.len() < 2 * self.records_max
+        self.pending_results + self.results.len() < 2 * self.records_max
     }
 
     pub fn has_results(&self) -> bool {
@@ -150,16 +172,21 @@ impl Deliveries {
     /// Waits until more results are known. Dropping the future loses none.
     pub async fn wait_for_results(&mut self) {
         let Some(first) = self.pending.next().await else { return std::future::pending().await };
-        self.results.push_back(first);
-        while let Some(Some(result)) = self.pending.next().now_or_never() {
-            self.results.push_back(result);
+        self.add_results(first);
+        while let Some(Some(results)) = self.pending.next().now_or_never() {
+            self.add_results(results);
         }
     }
 
     pub async fn wait_for_all_results(&mut self) {
-        while let Some(result) = self.pending.next().await {
-            self.results.push_back(result);
+        while let Some(results) = self.pending.next().await {
+            self.add_results(results);
         }
+    }
+
+    fn add_results(&mut self, results: Vec<v1::WorkResult>) {
+        self.pending_results -= results.len();
+        self.results.extend(results);
     }
 
     /// Takes known results of about `bytes_max` bytes.
@@ -174,4 +201,18 @@ impl Deliveries {
         }
         taken
     }
+}
+
+fn partition_of(delivery: &QueueDelivery) -> TopicPartition {
+    TopicPartition::new(delivery.record().topic_id, delivery.record().partition)
+}
+
+/// Waits for the confirmations of a decision, each with the id of its delivery.
+async fn collect_results(confirmations: Vec<(u64, Confirmation)>, decision: Decision) -> Vec<v1::WorkResult> {
+    let mut results = Vec::with_capacity(confirmations.len());
+    for (delivery_id, confirmation) in confirmations {
+        let error = confirmation.await.err().map(|error| error.into_error());
+        results.push(v1::WorkResult { delivery_id, decision: decision.into(), error });
+    }
+    results
 }

@@ -31,9 +31,10 @@ use crate::{delivery_ids, read};
 
 /// The longest time between two checks of a silent client's permissions and quota.
 const ATTEND_WAIT: Duration = Duration::from_millis(200);
-/// The most records that may be locked and not sent yet. Locked records are sent even if the quota is used up, because
-/// they would lose a delivery if their locks expired. So this limits how far a client can exceed its quota.
-const UNSENT_MAX: u64 = 128;
+/// The most records that may be locked and not sent yet, for a client with a quota. Locked records are sent even if the
+/// quota is used up, because they would lose a delivery if their locks expired. So this limits how far a client can
+/// exceed its quota.
+const UNSENT_WITH_QUOTA_MAX: u64 = 128;
 /// After a failure, the stream waits this long for the worker to send its acknowledgements and leave its group.
 const DISCONNECT_WAIT: Duration = Duration::from_secs(5);
 
@@ -71,7 +72,8 @@ pub(crate) async fn work(
         Ok(joined) => joined,
         Err(status) => return responses.end_with(Err(status)),
     };
-    let deliveries = Deliveries::new(state.limits.work_records_max, delivery_ids::base_of(worker.member_id()));
+    let memory = state.read_memory.share(caller.share_owner());
+    let deliveries = Deliveries::new(state.limits.work_records_max, delivery_ids::base_of(worker.member_id()), memory);
     let credit = join.credit.unwrap_or(0);
     // The stream outlives the worker. Its deliveries would release their records if they were dropped first.
     let mut stream = WorkStream { state: &state, caller, join, responses: &responses, deliveries, credit, unsent: 0 };
@@ -176,7 +178,12 @@ impl WorkStream<'_> {
         if self.join.credit.is_none() {
             self.credit = u64::from(self.unsent == 0 && !self.deliveries.awaits_decision());
         }
-        let records = self.credit.min(UNSENT_MAX - self.unsent);
+        if self.credit == 0 {
+            return;
+        }
+        let has_quota = self.caller.has_quota(QuotaKey::ConsumerByteRate);
+        let unsent_max = if has_quota { UNSENT_WITH_QUOTA_MAX } else { self.state.limits.work_records_max as u64 };
+        let records = self.credit.min(unsent_max.saturating_sub(self.unsent));
         if records > 0 && self.caller.quota_wait(QuotaKey::ConsumerByteRate).is_zero() {
             self.credit -= records;
             self.unsent += records;

@@ -2,7 +2,7 @@
 
 use highwater_client::ErrorCode;
 use highwater_proto::v1;
-use highwater_security::{ClientIdentity, ErrorLog};
+use highwater_security::ActivityLog;
 use parking_lot::Mutex;
 
 use crate::fake::soon;
@@ -13,8 +13,12 @@ use crate::subscribe::TestGateway;
 #[derive(Default)]
 pub(super) struct TestErrors(Mutex<Vec<(String, ErrorCode)>>);
 
-impl ErrorLog for TestErrors {
-    fn note_topic_error(&self, _: &ClientIdentity, topic: &str, code: ErrorCode, _: &str) {
+impl ActivityLog for TestErrors {
+    fn note_received(&self, _: usize) {}
+
+    fn note_sent(&self, _: usize) {}
+
+    fn note_topic_error(&self, topic: &str, code: ErrorCode, _: &str) {
         self.0.lock().push((topic.to_owned(), code));
     }
 }

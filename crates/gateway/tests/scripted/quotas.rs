@@ -19,6 +19,7 @@ pub(super) struct TestQuotas(Mutex<Usage>);
 
 #[derive(Default)]
 struct Usage {
+    has_quota: bool,
     used_up: Option<QuotaKey>,
     /// The number of times that a client was told to wait.
     waits: usize,
@@ -26,6 +27,10 @@ struct Usage {
 }
 
 impl TestQuotas {
+    pub fn set_has_quota(&self, has_quota: bool) {
+        self.0.lock().has_quota = has_quota;
+    }
+
     pub fn set_used_up(&self, key: Option<QuotaKey>) {
         self.0.lock().used_up = key;
     }
@@ -49,6 +54,10 @@ impl UsageMeter for TestQuotas {
         }
         usage.waits += 1;
         Duration::from_millis(5)
+    }
+
+    fn has_quota(&self, _: &ClientIdentity, _: QuotaKey) -> bool {
+        self.0.lock().has_quota
     }
 }
 

@@ -9,13 +9,14 @@ use highwater_env::{Env, ListenerRole, Net as _, TcpNet, incoming};
 use highwater_gateway::{ClientControl, Gateway, GatewayLimits};
 use highwater_proto::{error_from_status, v1};
 use highwater_record::{EndTransactionMarker, TransactionResult, control_batch};
+use highwater_security::ActivityLog;
 use highwater_types::{ProducerEpoch, ProducerId, TimestampMs};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::client::GrpcService;
-use tonic::service::Routes;
+use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::{Channel, Server};
 use tonic::{Status, Streaming};
 use v1::AssignmentChangeKind as Kind;
@@ -61,17 +62,19 @@ impl TestGateway {
         let permissions = Arc::new(TestPermissions::default());
         let quotas = Arc::new(TestQuotas::default());
         let errors = Arc::new(TestErrors::default());
-        let control = ClientControl {
-            access: permissions.clone(),
-            quotas: quotas.clone(),
-            errors: errors.clone(),
-            auto_create: Arc::new(|_, _| None),
-        };
+        let control =
+            ClientControl { access: permissions.clone(), quotas: quotas.clone(), auto_create: Arc::new(|_, _| None) };
         let gateway = Gateway::new(fake.bootstrap(), control, limits, Env::real(), ending.clone());
         let listener = TcpNet.bind(ListenerRole::Nodes, "127.0.0.1", 0).await.unwrap();
         let port = listener.port();
         let routes = gateway.mount(Routes::default());
-        tokio::spawn(Server::builder().add_routes(routes.clone()).serve_with_incoming(incoming(listener)));
+        let activity: Arc<dyn ActivityLog> = errors.clone();
+        let add_activity = InterceptorLayer::new(move |mut request: tonic::Request<()>| {
+            request.extensions_mut().insert(Arc::clone(&activity));
+            Ok(request)
+        });
+        let mut server = Server::builder().layer(add_activity);
+        tokio::spawn(server.add_routes(routes.clone()).serve_with_incoming(incoming(listener)));
         Self { fake, permissions, quotas, errors, port, routes, ending }
     }
 

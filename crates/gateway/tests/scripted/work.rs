@@ -55,6 +55,7 @@ impl Worker {
             delivery_ids: vec![self.base.unwrap() + id],
             decision: decision.into(),
             delay_ms,
+            ..Default::default()
         }));
     }
 
@@ -212,4 +213,32 @@ async fn a_worker_is_told_of_a_lasting_stall() {
     test.fake.change_leader("t", 0, None);
     let mut worker = Worker::join(&test, 1).await;
     assert_eq!(crate::read::stalls(&worker.next().await.stalls.unwrap()), [(0, ErrorCode::LeaderNotAvailable)]);
+}
+
+#[tokio::test]
+async fn only_a_client_with_a_quota_gets_smaller_fetches_than_its_credit() {
+    for (has_quota, expected) in [(false, 900), (true, 128)] {
+        let test = TestGateway::new(1).await;
+        test.quotas.set_has_quota(has_quota);
+        let _worker = Worker::join(&test, 900).await;
+        assert_eq!(test.fake.share_call().await.fetch().max_records, expected);
+    }
+}
+
+#[tokio::test]
+async fn the_reason_of_a_failure_reaches_the_leader_and_each_delivery_gets_its_result() {
+    for (decision, expected) in [(Decision::Reject, 1024), (Decision::Release, 1024), (Decision::Accept, 0)] {
+        let test = TestGateway::new(1).await;
+        let mut worker = Worker::with_two_records(&test, 2).await;
+        let delivery_ids = [1, 2].map(|id| worker.base.unwrap() + id).to_vec();
+        let reason = "x".repeat(2000);
+        let acknowledge = v1::WorkAcknowledge { delivery_ids, decision: decision.into(), delay_ms: None, reason };
+        worker.ask(Request::Acknowledge(acknowledge));
+        let call = test.fake.share_call().await;
+        let [range] = &call.request.acknowledgements[0].ranges[..] else { panic!("{:?}", call.acks()) };
+        assert_eq!((range.first_offset, range.last_offset, &range.reason), (0, 1, &"x".repeat(expected)));
+        call.confirm([None]);
+        let result = |delivery_id| v1::WorkResult { delivery_id, decision: decision.into(), error: None };
+        assert_eq!(worker.next().await.results, [1, 2].map(result));
+    }
 }

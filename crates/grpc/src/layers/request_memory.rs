@@ -45,10 +45,13 @@ const ALLOWANCE_BYTES: usize = 256 << 10;
 const WAITING_STREAMS_MAX: usize = (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES) as usize - 1;
 
 /// Wraps the body of `request`, so that its bytes are charged to its connection, and its messages are counted.
-pub(crate) fn charge_request(clients: &Clients, request: http::Request<Body>) -> http::Request<Body> {
+pub(crate) fn charge_request(clients: &Clients, mut request: http::Request<Body>) -> http::Request<Body> {
     let Some(connection) = request.extensions().get::<ConnectionInfo>() else { return request };
     let memory = Arc::clone(&connection.memory);
     let counter = CallCounter::new(clients, &request);
+    if let Some(activity) = counter.as_ref().and_then(CallCounter::activity) {
+        request.extensions_mut().insert(activity);
+    }
     let client = request.extensions().get::<ClientIdentity>();
     let user = client.map(|client| ShareOwner::new(&client.principal, client.address));
     if let Some(user) = &user {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use highwater_broker::share::{PartitionAcknowledgements, ShareFetch, ShareFetchFrom};
 use highwater_proto::{PartitionKey, topic_id_bytes, v1};
 use highwater_settings::Limits;
-use highwater_types::share::{AcknowledgeType, Acknowledgement};
+use highwater_types::share::{AcknowledgeType, Acknowledgement, FailureReason};
 use highwater_types::{Offset, RequestError, TopicPartition};
 
 use crate::data::fetch_session::MAX_BYTES_DEFAULT;
@@ -100,7 +100,8 @@ fn acknowledgement(range: &v1::AcknowledgedRange) -> Result<Acknowledgement, Req
             return Err(RequestError::invalid("only an acknowledgement that releases records can have a delay"));
         }
     };
-    Ok(Acknowledgement { first: Offset::new(range.first_offset), last: Offset::new(range.last_offset), kind })
+    let reason = FailureReason::new(&range.reason);
+    Ok(Acknowledgement { first: Offset::new(range.first_offset), last: Offset::new(range.last_offset), kind, reason })
 }
 
 pub(crate) fn partition_outcomes(

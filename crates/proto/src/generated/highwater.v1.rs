@@ -7855,7 +7855,7 @@ pub struct PartitionAcknowledgements {
     pub ranges: ::prost::alloc::vec::Vec<AcknowledgedRange>,
 }
 /// The offsets from `first_offset` to `last_offset`, both included.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcknowledgedRange {
     #[prost(int64, tag = "1")]
     pub first_offset: i64,
@@ -7870,6 +7870,11 @@ pub struct AcknowledgedRange {
     /// not count.
     #[prost(bool, tag = "5")]
     pub refund: bool,
+    /// With ACKNOWLEDGE_TYPE_REJECT or ACKNOWLEDGE_TYPE_RELEASE, why the work has failed. If this decision makes a record
+    /// a dead letter, that gets the first 1,024 bytes in the header "highwater-failure-reason". The leader has the text
+    /// only in memory, so the header is missing if the leader changes before the dead letter is written.
+    #[prost(string, tag = "6")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// A request with acknowledgements and a fetch gets two responses, in any order, so that neither waits for the other.
 /// Any other request gets one.
@@ -10572,6 +10577,10 @@ pub struct WorkAcknowledge {
     /// With WORK_DECISION_RELEASE, the delay instead of the group's back-off. At most a day.
     #[prost(uint32, optional, tag = "3")]
     pub delay_ms: ::core::option::Option<u32>,
+    /// With WORK_DECISION_REJECT or WORK_DECISION_RELEASE, why the work has failed. If this decision makes the record a
+    /// dead letter, that gets the text in a header. The broker keeps the first 1,024 bytes.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// Says that the client has stopped working. Its records without a decision are available again at once, and their
 /// deliveries do not count. So release a record whose work has failed before this. The stream ends with status OK, after
@@ -11482,6 +11491,1108 @@ pub mod records_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "highwater.v1.Records";
     impl<T> tonic::server::NamedService for RecordsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetGroupRequest {
+    #[prost(string, tag = "1")]
+    pub group_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetGroupResponse {
+    #[prost(message, optional, tag = "1")]
+    pub group: ::core::option::Option<ListedGroup>,
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<GroupMember>,
+    /// The partitions that have a committed offset or belong to a member. If the group has no members, also all other
+    /// partitions of the topics that it reads. Sorted by topic and partition.
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<GroupProgress>,
+    /// The sum of the partitions' lags. Absent: one of them is not known, or the group is a queue.
+    #[prost(uint64, optional, tag = "4")]
+    pub lag: ::core::option::Option<u64>,
+}
+/// A member of a consumer group, or a worker of a queue.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupMember {
+    #[prost(string, tag = "1")]
+    pub member_id: ::prost::alloc::string::String,
+    /// Empty: not a static member.
+    #[prost(string, tag = "2")]
+    pub instance_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub client_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub client_host: ::prost::alloc::string::String,
+    /// The topics to which the member has subscribed by name.
+    #[prost(string, repeated, tag = "5")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The partitions that the member has.
+    #[prost(message, repeated, tag = "6")]
+    pub assignment: ::prost::alloc::vec::Vec<NamedPartition>,
+}
+/// The progress of a consumer group in one partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupProgress {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The offset of the next record to read. Absent: the group has committed none.
+    #[prost(int64, optional, tag = "3")]
+    pub committed_offset: ::core::option::Option<i64>,
+    /// The high watermark. Absent: the partition's leader did not respond.
+    #[prost(int64, optional, tag = "4")]
+    pub end_offset: ::core::option::Option<i64>,
+    /// The number of offsets that the group has not read. Without a committed offset, it counts from the start of the log.
+    /// Absent: the leader did not respond, or the committed offset is beyond the end of the log.
+    #[prost(uint64, optional, tag = "5")]
+    pub lag: ::core::option::Option<u64>,
+    /// The member that has the partition. Empty: none.
+    #[prost(string, tag = "6")]
+    pub member_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetOffsetsRequest {
+    /// The id of a consumer group or of a queue.
+    #[prost(string, tag = "1")]
+    pub group_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    /// Empty: all partitions of the topic.
+    #[prost(uint32, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<u32>,
+    /// Required. An offset that is not in the log stands for the nearer end of the log.
+    #[prost(message, optional, tag = "4")]
+    pub to: ::core::option::Option<ReadStart>,
+    /// Only returns the new offsets, and changes nothing.
+    #[prost(bool, tag = "5")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResetOffsetsResponse {
+    /// In the order of the partitions.
+    #[prost(message, repeated, tag = "1")]
+    pub partitions: ::prost::alloc::vec::Vec<OffsetChange>,
+}
+/// The offset at which a group continues in one partition, before and after a reset.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OffsetChange {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// Absent: the group had no offset.
+    #[prost(int64, optional, tag = "2")]
+    pub before: ::core::option::Option<i64>,
+    #[prost(int64, tag = "3")]
+    pub after: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateQueueRequest {
+    #[prost(string, tag = "1")]
+    pub group_id: ::prost::alloc::string::String,
+    /// At least one topic, and at most 100.
+    #[prost(string, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The start in topics that the queue does not read yet. Absent: the earliest record.
+    #[prost(message, optional, tag = "3")]
+    pub start: ::core::option::Option<ReadStart>,
+    /// The group configs that differ from their defaults: see docs/reference/group-configs.md.
+    ///
+    /// "errors.deadletterqueue.topic.name" names the dead-letter topic, which must begin with "dlq.", and is created if it
+    /// is missing. Without that config, a new queue uses dlq.QUEUE. With an empty value, it drops the records on which it
+    /// gives up.
+    #[prost(map = "string, string", tag = "4")]
+    pub configs: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Only checks the request, and changes nothing.
+    #[prost(bool, tag = "5")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateQueueResponse {
+    /// False: the queue existed already.
+    #[prost(bool, tag = "1")]
+    pub created: bool,
+    /// The configs that are set on the queue.
+    #[prost(map = "string, string", tag = "2")]
+    pub configs: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Remarks for people, for example that a config has no effect.
+    #[prost(string, repeated, tag = "3")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetQueueRequest {
+    #[prost(string, tag = "1")]
+    pub group_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetQueueResponse {
+    #[prost(message, optional, tag = "1")]
+    pub group: ::core::option::Option<ListedGroup>,
+    /// The workers.
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<GroupMember>,
+    /// The partitions in which the queue has a start offset, sorted by topic and partition.
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<QueueProgress>,
+    /// The sum of the partitions' lags. Absent: one of them is not known.
+    #[prost(uint64, optional, tag = "4")]
+    pub lag: ::core::option::Option<u64>,
+    /// The configs that are set on the queue. Empty without DescribeConfigs on the group.
+    #[prost(map = "string, string", tag = "5")]
+    pub configs: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Empty: the queue has none, or the caller may not see its configs.
+    #[prost(string, tag = "6")]
+    pub dead_letter_topic: ::prost::alloc::string::String,
+    /// The number of records that wait for a redrive: those of the dead-letter topic that no redrive has passed, and the
+    /// queue's dead records. Absent: the caller may not see the configs, or the dead-letter topic can't be read.
+    #[prost(uint64, optional, tag = "7")]
+    pub dead_letters: ::core::option::Option<u64>,
+}
+/// The progress of a queue in one partition.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueProgress {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The number of records that are neither finished nor dead. Absent: the partition's leader did not respond.
+    #[prost(uint64, optional, tag = "3")]
+    pub lag: ::core::option::Option<u64>,
+    /// The offsets, and the numbers of records in each state. Its `topic_id` is empty.
+    #[prost(message, optional, tag = "4")]
+    pub status: ::core::option::Option<QueuePartition>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedriveQueueRequest {
+    #[prost(string, tag = "1")]
+    pub group_id: ::prost::alloc::string::String,
+    /// The redrive ends after this many dead letters. 0: no limit.
+    #[prost(uint64, tag = "2")]
+    pub records_max: u64,
+    /// If the log does not have an original any more, publishes the dead letter's copy to the original's topic. All
+    /// readers of the topic get that record. Needs Write on the topic.
+    #[prost(bool, tag = "3")]
+    pub republish: bool,
+    /// Skips a dead letter whose original is missing and is not republished. Also skips dead letters that were deleted
+    /// before a redrive had read them.
+    #[prost(bool, tag = "4")]
+    pub skip_missing: bool,
+    /// Only counts the dead letters, and changes nothing.
+    #[prost(bool, tag = "5")]
+    pub dry_run: bool,
+}
+/// Counts the dead letters of a redrive by their outcome.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedriveQueueResponse {
+    #[prost(uint64, tag = "1")]
+    pub redriven: u64,
+    #[prost(uint64, tag = "2")]
+    pub republished: u64,
+    #[prost(uint64, tag = "3")]
+    pub skipped: u64,
+    /// Dead letters with a missing original that were neither republished nor skipped. The redrive has stopped at the
+    /// first of them.
+    #[prost(uint64, tag = "4")]
+    pub missing: u64,
+    /// Dead letters behind a missing one. The next redrive reads them again.
+    #[prost(uint64, tag = "5")]
+    pub waiting: u64,
+    /// Why the redrive has stopped after it had handled some dead letters. REQUEST_TIMED_OUT: it has run for 15 s. The
+    /// next call continues there. Absent: it has reached the end, `records_max`, or a missing original.
+    #[prost(message, optional, tag = "6")]
+    pub error: ::core::option::Option<Error>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteQueueRequest {
+    #[prost(string, tag = "1")]
+    pub group_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteQueueResponse {}
+/// Generated client implementations.
+pub mod groups_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Administers consumer groups and queues. A client can use any broker, which talks to the coordinators and the
+    /// partition leaders for it. Topics are named, and those that the caller may not Describe are left out.
+    ///
+    /// A call takes 30 s at most. To change the configs of a queue, call AlterGroupConfigs of the service Queues, which any
+    /// broker accepts too.
+    #[derive(Debug, Clone)]
+    pub struct GroupsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl GroupsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> GroupsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> GroupsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            GroupsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns all groups and queues of the cluster that the caller may Describe, in the order of their ids.
+        pub async fn list_groups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListGroupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListGroupsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Groups/ListGroups",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Groups", "ListGroups"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Returns a consumer group with its members, its committed offsets and its lag. Of a queue, it returns only the state
+        /// and the members. Fails with GROUP_ID_NOT_FOUND if there is no such group. Needs Describe on the group.
+        pub async fn get_group(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetGroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetGroupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Groups/GetGroup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Groups", "GetGroup"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Sets the offsets at which a consumer group or a queue continues in one topic. Fails with NON_EMPTY_GROUP while it
+        /// has members. If there is no such group, it creates a consumer group. A queue discards its delivery counts and dead
+        /// records, and treats all records before the new offsets as finished. Needs Read on the group and on the topic.
+        pub async fn reset_offsets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResetOffsetsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResetOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Groups/ResetOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Groups", "ResetOffsets"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Deletes a group and its offsets. Fails with NON_EMPTY_GROUP while it has members, and with GROUP_ID_NOT_FOUND if
+        /// there is none. Needs Delete on the group.
+        pub async fn delete_group(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteGroupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Groups/DeleteGroup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Groups", "DeleteGroup"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Creates a queue on existing topics, with its configs and its dead-letter topic. The call is idempotent: a queue
+        /// that exists with these configs keeps its progress, and only gets the topics that it does not read yet. Fails with
+        /// CONFLICT if it has other configs, or if a consumer group has the id. Needs Read and DescribeConfigs on the group,
+        /// and Read on the topics. To create the queue, it also needs AlterConfigs on the group, and Create and Write on the
+        /// dead-letter topic.
+        pub async fn create_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Groups/CreateQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Groups", "CreateQueue"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Returns a queue with its workers, its configs and its progress. Fails with GROUP_ID_NOT_FOUND if there is no such
+        /// queue, and with CONFLICT if a consumer group has the id. Needs Describe on the group.
+        pub async fn get_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Groups/GetQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Groups", "GetQueue"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Delivers the dead letters of a queue again, to that queue only, and with new delivery counts. The consumer group
+        /// QUEUE.redrive stores the progress, so a call that has failed can be repeated. Needs Read and DescribeConfigs on the
+        /// queue, and Read on that group, on the queue's topics and on its dead-letter topic.
+        pub async fn redrive_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RedriveQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RedriveQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Groups/RedriveQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Groups", "RedriveQueue"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Deletes a queue and its configs, but not its topics or its dead-letter topic. Fails as DeleteGroup does, and with
+        /// CONFLICT if a consumer group has the id. Needs Delete and AlterConfigs on the group.
+        pub async fn delete_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Groups/DeleteQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Groups", "DeleteQueue"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod groups_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with GroupsServer.
+    #[async_trait]
+    pub trait Groups: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns all groups and queues of the cluster that the caller may Describe, in the order of their ids.
+        async fn list_groups(
+            &self,
+            request: tonic::Request<super::ListGroupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListGroupsResponse>,
+            tonic::Status,
+        >;
+        /// Returns a consumer group with its members, its committed offsets and its lag. Of a queue, it returns only the state
+        /// and the members. Fails with GROUP_ID_NOT_FOUND if there is no such group. Needs Describe on the group.
+        async fn get_group(
+            &self,
+            request: tonic::Request<super::GetGroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetGroupResponse>,
+            tonic::Status,
+        >;
+        /// Sets the offsets at which a consumer group or a queue continues in one topic. Fails with NON_EMPTY_GROUP while it
+        /// has members. If there is no such group, it creates a consumer group. A queue discards its delivery counts and dead
+        /// records, and treats all records before the new offsets as finished. Needs Read on the group and on the topic.
+        async fn reset_offsets(
+            &self,
+            request: tonic::Request<super::ResetOffsetsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResetOffsetsResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a group and its offsets. Fails with NON_EMPTY_GROUP while it has members, and with GROUP_ID_NOT_FOUND if
+        /// there is none. Needs Delete on the group.
+        async fn delete_group(
+            &self,
+            request: tonic::Request<super::DeleteGroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteGroupResponse>,
+            tonic::Status,
+        >;
+        /// Creates a queue on existing topics, with its configs and its dead-letter topic. The call is idempotent: a queue
+        /// that exists with these configs keeps its progress, and only gets the topics that it does not read yet. Fails with
+        /// CONFLICT if it has other configs, or if a consumer group has the id. Needs Read and DescribeConfigs on the group,
+        /// and Read on the topics. To create the queue, it also needs AlterConfigs on the group, and Create and Write on the
+        /// dead-letter topic.
+        async fn create_queue(
+            &self,
+            request: tonic::Request<super::CreateQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateQueueResponse>,
+            tonic::Status,
+        >;
+        /// Returns a queue with its workers, its configs and its progress. Fails with GROUP_ID_NOT_FOUND if there is no such
+        /// queue, and with CONFLICT if a consumer group has the id. Needs Describe on the group.
+        async fn get_queue(
+            &self,
+            request: tonic::Request<super::GetQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetQueueResponse>,
+            tonic::Status,
+        >;
+        /// Delivers the dead letters of a queue again, to that queue only, and with new delivery counts. The consumer group
+        /// QUEUE.redrive stores the progress, so a call that has failed can be repeated. Needs Read and DescribeConfigs on the
+        /// queue, and Read on that group, on the queue's topics and on its dead-letter topic.
+        async fn redrive_queue(
+            &self,
+            request: tonic::Request<super::RedriveQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RedriveQueueResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a queue and its configs, but not its topics or its dead-letter topic. Fails as DeleteGroup does, and with
+        /// CONFLICT if a consumer group has the id. Needs Delete and AlterConfigs on the group.
+        async fn delete_queue(
+            &self,
+            request: tonic::Request<super::DeleteQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteQueueResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Administers consumer groups and queues. A client can use any broker, which talks to the coordinators and the
+    /// partition leaders for it. Topics are named, and those that the caller may not Describe are left out.
+    ///
+    /// A call takes 30 s at most. To change the configs of a queue, call AlterGroupConfigs of the service Queues, which any
+    /// broker accepts too.
+    #[derive(Debug)]
+    pub struct GroupsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> GroupsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for GroupsServer<T>
+    where
+        T: Groups,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/highwater.v1.Groups/ListGroups" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListGroupsSvc<T: Groups>(pub Arc<T>);
+                    impl<T: Groups> tonic::server::UnaryService<super::ListGroupsRequest>
+                    for ListGroupsSvc<T> {
+                        type Response = super::ListGroupsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListGroupsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::list_groups(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListGroupsSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.v1.Groups/GetGroup" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetGroupSvc<T: Groups>(pub Arc<T>);
+                    impl<T: Groups> tonic::server::UnaryService<super::GetGroupRequest>
+                    for GetGroupSvc<T> {
+                        type Response = super::GetGroupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetGroupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::get_group(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetGroupSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.v1.Groups/ResetOffsets" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResetOffsetsSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::ResetOffsetsRequest>
+                    for ResetOffsetsSvc<T> {
+                        type Response = super::ResetOffsetsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResetOffsetsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::reset_offsets(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResetOffsetsSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.v1.Groups/DeleteGroup" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteGroupSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::DeleteGroupRequest>
+                    for DeleteGroupSvc<T> {
+                        type Response = super::DeleteGroupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteGroupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::delete_group(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteGroupSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.v1.Groups/CreateQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateQueueSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::CreateQueueRequest>
+                    for CreateQueueSvc<T> {
+                        type Response = super::CreateQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::create_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateQueueSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.v1.Groups/GetQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetQueueSvc<T: Groups>(pub Arc<T>);
+                    impl<T: Groups> tonic::server::UnaryService<super::GetQueueRequest>
+                    for GetQueueSvc<T> {
+                        type Response = super::GetQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::get_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetQueueSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.v1.Groups/RedriveQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct RedriveQueueSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::RedriveQueueRequest>
+                    for RedriveQueueSvc<T> {
+                        type Response = super::RedriveQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RedriveQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::redrive_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RedriveQueueSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.v1.Groups/DeleteQueue" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteQueueSvc<T: Groups>(pub Arc<T>);
+                    impl<
+                        T: Groups,
+                    > tonic::server::UnaryService<super::DeleteQueueRequest>
+                    for DeleteQueueSvc<T> {
+                        type Response = super::DeleteQueueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteQueueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Groups>::delete_queue(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteQueueSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for GroupsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "highwater.v1.Groups";
+    impl<T> tonic::server::NamedService for GroupsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

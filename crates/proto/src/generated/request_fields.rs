@@ -109,6 +109,9 @@ impl RequestMessage for v1::CreateAclsRequest {
 impl RequestMessage for v1::CreateMirrorRequest {
     const FIELDS: Fields = &[(1, String), (2, String), (3, String), (8, String)];
 }
+impl RequestMessage for v1::CreateQueueRequest {
+    const FIELDS: Fields = &[(1, String), (2, List(&String)), (3, Message(&[])), (4, List(&Message(&[(1, String), (2, String)])))];
+}
 impl RequestMessage for v1::CreateTopicRequest {
     const FIELDS: Fields = &[(1, String), (4, List(&Message(&[(1, String), (2, String)]))), (5, List(&Message(&[(1, Numbers)])))];
 }
@@ -129,6 +132,9 @@ impl RequestMessage for v1::DeleteOffsetsRequest {
 }
 impl RequestMessage for v1::DeleteQueueOffsetsRequest {
     const FIELDS: Fields = &[(1, String), (2, List(&String))];
+}
+impl RequestMessage for v1::DeleteQueueRequest {
+    const FIELDS: Fields = &[(1, String)];
 }
 impl RequestMessage for v1::DeleteRecordsRequest {
     const FIELDS: Fields = &[];
@@ -214,11 +220,17 @@ impl RequestMessage for v1::FindCoordinatorRequest {
 impl RequestMessage for v1::FlushUploadsRequest {
     const FIELDS: Fields = &[(1, List(&String)), (2, List(&Message(&[(1, String), (5, String)])))];
 }
+impl RequestMessage for v1::GetGroupRequest {
+    const FIELDS: Fields = &[(1, String)];
+}
 impl RequestMessage for v1::GetMetadataRequest {
     const FIELDS: Fields = &[(1, List(&String))];
 }
 impl RequestMessage for v1::GetPublisherRequest {
     const FIELDS: Fields = &[(1, String), (2, String)];
+}
+impl RequestMessage for v1::GetQueueRequest {
+    const FIELDS: Fields = &[(1, String)];
 }
 impl RequestMessage for v1::GroupHeartbeatRequest {
     const FIELDS: Fields = &[(1, String), (2, String), (4, String), (5, String), (7, Message(&[(1, List(&String)), (2, String)])), (8, String), (9, Message(&[(1, List(&Message(&[(2, Numbers)])))])), (10, String)];
@@ -268,6 +280,9 @@ impl RequestMessage for v1::ReadRequest {
 impl RequestMessage for v1::ReassignPartitionsRequest {
     const FIELDS: Fields = &[(1, List(&Message(&[(3, Message(&[(1, Numbers)])), (5, Numbers)])))];
 }
+impl RequestMessage for v1::RedriveQueueRequest {
+    const FIELDS: Fields = &[(1, String)];
+}
 impl RequestMessage for v1::RedriveRequest {
     const FIELDS: Fields = &[(1, String), (4, Numbers)];
 }
@@ -276,6 +291,9 @@ impl RequestMessage for v1::RemoveControllerRequest {
 }
 impl RequestMessage for v1::RemoveGroupMemberRequest {
     const FIELDS: Fields = &[(1, String), (2, String), (3, String)];
+}
+impl RequestMessage for v1::ResetOffsetsRequest {
+    const FIELDS: Fields = &[(1, String), (2, String), (3, Numbers), (4, Message(&[]))];
 }
 impl RequestMessage for v1::ResetQueueOffsetsRequest {
     const FIELDS: Fields = &[(1, String), (2, List(&Message(&[])))];
@@ -305,7 +323,7 @@ impl RequestMessage for v1::SetMirrorRateRequest {
     const FIELDS: Fields = &[(1, String)];
 }
 impl RequestMessage for v1::ShareRequest {
-    const FIELDS: Fields = &[(2, Message(&[(1, String), (2, String)])), (3, List(&Message(&[(3, List(&Message(&[])))]))), (4, Message(&[(1, List(&Message(&[(3, Numbers)])))]))];
+    const FIELDS: Fields = &[(2, Message(&[(1, String), (2, String)])), (3, List(&Message(&[(3, List(&Message(&[(6, String)])))]))), (4, Message(&[(1, List(&Message(&[(3, Numbers)])))]))];
 }
 impl RequestMessage for v1::SubscribeRequest {
     const FIELDS: Fields = &[(1, Message(&[(1, String), (2, List(&String)), (3, String), (4, String), (7, String)])), (2, Message(&[])), (3, Message(&[(3, List(&Message(&[(1, String), (4, String)])))])), (4, Message(&[]))];
@@ -326,5 +344,5 @@ impl RequestMessage for v1::WatchMetadataRequest {
     const FIELDS: Fields = &[(1, List(&String))];
 }
 impl RequestMessage for v1::WorkRequest {
-    const FIELDS: Fields = &[(1, Message(&[(1, String), (2, List(&String)), (3, String)])), (2, Message(&[])), (3, Message(&[(1, Numbers)])), (4, Message(&[]))];
+    const FIELDS: Fields = &[(1, Message(&[(1, String), (2, List(&String)), (3, String)])), (2, Message(&[])), (3, Message(&[(1, Numbers), (4, String)])), (4, Message(&[]))];
 }

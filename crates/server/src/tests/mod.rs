@@ -5,6 +5,7 @@ mod audit;
 mod bad_file;
 mod classic;
 mod client;
+mod client_activity;
 mod comparison;
 mod connections;
 mod coordinator;

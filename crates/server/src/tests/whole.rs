@@ -176,7 +176,13 @@ async fn reflection_lists_the_services() {
         panic!("{response:?}")
     };
     let names: Vec<String> = services.service.into_iter().map(|ServiceResponse { name }| name).collect();
-    for name in ["highwater.v1.Data", "highwater.v1.Metadata", "highwater.v1.Coordinator", "grpc.health.v1.Health"] {
+    for name in [
+        "highwater.v1.Data",
+        "highwater.v1.Metadata",
+        "highwater.v1.Coordinator",
+        "highwater.v1.Groups",
+        "grpc.health.v1.Health",
+    ] {
         assert!(names.iter().any(|found| found == name), "{name} in {names:?}");
     }
     node.stop().await;

@@ -5,6 +5,7 @@ mod config_keys;
 mod iso_duration;
 mod status;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::config::{ShareOrdering, ShareStart};
@@ -36,6 +37,8 @@ pub mod dead_letter {
     pub const DELIVERY_COUNT: &str = "__dlq.errors.delivery.count";
     /// Says whether the record was rejected, or has used up its deliveries.
     pub const MESSAGE: &str = "__dlq.errors.message";
+    /// The worker's own words for its failure. Missing if it has stated none, or if the leader has changed since.
+    pub const FAILURE_REASON: &str = "highwater-failure-reason";
     /// Present, with the value `true`, if the dead letter has the key, value and headers of the original record.
     pub const IS_COPY: &str = "highwater-record-copied";
 
@@ -83,12 +86,31 @@ pub enum Intervention {
     Reject,
 }
 
+/// A worker's words for why its work on a record has failed. The text is not empty, and clones share it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailureReason(Arc<str>);
+
+impl FailureReason {
+    pub const BYTES_MAX: usize = 1024;
+
+    /// Keeps the characters in the first [`BYTES_MAX`](Self::BYTES_MAX) bytes. Returns `None` for an empty text.
+    pub fn new(text: &str) -> Option<Self> {
+        (!text.is_empty()).then(|| Self(text[..text.floor_char_boundary(Self::BYTES_MAX)].into()))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
 /// One decision about all offsets from `first` to `last`, both included.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acknowledgement {
     pub first: Offset,
     pub last: Offset,
     pub kind: AcknowledgeType,
+    /// Goes into the dead letters that this decision causes.
+    pub reason: Option<FailureReason>,
 }
 
 /// The offsets from `first` to `last`, both included, which a worker has locked.

@@ -7,12 +7,12 @@ use clap::{Args, ValueEnum};
 use highwater_client::{Admin, Client, ErrorCode, NewTopic, TopicMetadata};
 use highwater_local_cluster::usage::Usage;
 use highwater_local_cluster::{LocalCluster, LocalClusterConfig, NodeId};
+use highwater_record_tools::queue::delete_queue;
 use highwater_server::EndSignal;
 use serde::Serialize;
 
 use crate::args::{ConnectArgs, parse_setting};
 use crate::commands::cluster::this_binary;
-use crate::commands::queue::delete_queue;
 use crate::failure::{Failure, Outcome};
 
 /// The longest wait for the members of a benchmark's queue to leave.
@@ -203,7 +203,7 @@ impl BenchTarget {
 async fn delete_queue_once_empty(admin: &Admin, queue: &str) -> Outcome {
     let began = Instant::now();
     loop {
-        match delete_queue(admin, queue).await {
+        match delete_queue(admin, queue).await.map_err(Failure::from) {
             Err(failure) if failure.code == Some(ErrorCode::NonEmptyGroup) && began.elapsed() < MEMBERS_WAIT_MAX => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }

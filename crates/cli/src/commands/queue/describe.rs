@@ -8,12 +8,12 @@ use highwater_client::{
     RecordState, UnfinishedRecord,
 };
 use highwater_record_tools::dead_letters_to_redrive;
+use highwater_record_tools::queue::{Configs, fetch_configs_and_rules};
 use highwater_types::share::{ShareConfig, ShareOrdering};
 use highwater_types::utc;
 use highwater_types::words::{count, printable};
 use serde::Serialize;
 
-use super::configs::{Configs, fetch_configs_and_rules};
 use super::list::{QueueTotals, RecordCounts};
 use super::require_queue;
 use crate::args::ConnectArgs;

@@ -3,11 +3,9 @@
 use clap::Args;
 use highwater_client::ErrorCode;
 use highwater_record_tools::{MissingOriginal, MissingReason, Redrive, RedriveError, RedriveReport};
-use highwater_types::share::ShareConfig;
-use highwater_types::shell::quote;
 use highwater_types::words::count;
 
-use super::{fetch_configs, require_queue};
+use super::require_queue;
 use crate::args::ConnectArgs;
 use crate::completion;
 use crate::failure::{Failure, Outcome};
@@ -59,23 +57,12 @@ impl RedriveCommand {
         let queue = &self.queue;
         let client = self.connect.connect().await?;
         require_queue(&client.admin(), queue).await?;
-        let config = ShareConfig::parse_lenient(&fetch_configs(&client.admin(), queue).await?);
-        if config.drops_dead_records {
-            let name = quote(queue);
-            return Err(Failure::failed(format!(
-                "queue {queue:?} drops the records on which it gives up; `highwater queue alter {name} --dead-letters \
-                 dlq.NAME` keeps them, and `highwater queue reset-offsets` delivers old records again"
-            )));
-        }
         let redrive = Redrive {
-            group: queue.clone(),
-            dead_letter_topic: config.dead_letter_topic.map(|topic| topic.to_string()),
-            pending_max: config.pending_max,
             records_max: self.max.unwrap_or(u64::MAX),
             republishes: self.republish,
             skips_missing: self.skip_missing,
             is_dry_run: self.dry_run,
-            timeout: self.connect.timeout,
+            ..Redrive::of_queue(&client, queue, self.connect.timeout).await?
         };
         let mut report = RedriveReport::default();
         let finished = redrive.run(&client, &mut report).await;
@@ -143,6 +130,9 @@ fn to_failure(error: RedriveError) -> Failure {
         RedriveError::Commit(error) => error.into(),
         RedriveError::Produce(error) => error.into(),
         RedriveError::Setting(error) => Failure::usage(error),
-        RedriveError::Silence { .. } | RedriveError::Gap { .. } | RedriveError::Busy { .. } => Failure::failed(error),
+        RedriveError::Silence { .. }
+        | RedriveError::Gap { .. }
+        | RedriveError::Busy { .. }
+        | RedriveError::TimedOut => Failure::failed(error),
     }
 }

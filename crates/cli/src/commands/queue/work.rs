@@ -17,6 +17,7 @@ use futures::stream::FuturesUnordered;
 use highwater_client::{
     AcknowledgeError, Admin, AdminError, Client, Confirmation, Offset, QueueConfig, QueueDelivery, QueueWorker,
 };
+use highwater_record_tools::queue::fetch_configs_and_rules;
 use highwater_record_tools::{DecodedRecord, RecordFormat};
 use highwater_server::EndSignal;
 use highwater_types::TopicPartition;
@@ -27,7 +28,6 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use self::command::{CommandError, RunningCommand, check_program};
-use super::configs::fetch_configs_and_rules;
 use super::list::QueueTotals;
 use super::require_queue;
 use crate::args::{ConnectArgs, parse_seconds, report_connection_loss, run_until_signal};
@@ -391,7 +391,7 @@ impl<'a> WorkRun<'a> {
             Ok(status) if status.success() => self.acknowledge(delivery, Verdict::Accepted),
             Ok(status) if status.code() == Some(EXIT_REJECT) => {
                 print_message(format!("{name} rejected: {status}"));
-                self.acknowledge(delivery, Verdict::Rejected);
+                self.acknowledge(delivery.with_reason(&status.to_string()), Verdict::Rejected);
             }
             Ok(status) => {
                 self.release(delivery, status);
@@ -428,7 +428,7 @@ impl<'a> WorkRun<'a> {
             Some(_) => "; it is out of attempts, and is SKIPPED because the queue has --no-dead-letters",
         };
         print_message(format!("{} released: {why}{note}", delivery_name(&delivery)));
-        self.acknowledge(delivery, Verdict::Released);
+        self.acknowledge(delivery.with_reason(&why.to_string()), Verdict::Released);
     }
 
     fn acknowledge(&mut self, delivery: QueueDelivery, verdict: Verdict) {

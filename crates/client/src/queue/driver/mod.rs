@@ -35,6 +35,8 @@ const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
 const FETCH_BYTES_MAX: usize = 8 << 20;
 /// The most acknowledgements that one request has as entries of their own.
 const SINGLE_ENTRIES_MAX: usize = 256;
+/// The most bytes of failure reasons in one request. Leaders reject a request of more than 4 MiB.
+const REASON_BYTES_MAX: usize = 1 << 20;
 /// A partition is not fetched while so many acknowledgements beyond the prefetch limit have no result.
 const UNCONFIRMED_MAX: usize = 20_000;
 /// The time for which a worker that ends waits for the results of acknowledgements, and then for closing its sessions.
@@ -287,11 +289,13 @@ impl Driver {
         let mut entries = Vec::new();
         let mut fetched = Vec::new();
         let mut to_fetch = Vec::new();
+        let mut reason_bytes = REASON_BYTES_MAX;
         for (key, partition) in
             self.partitions.iter_mut().filter(|(_, partition)| partition.target(now) == Some(broker))
         {
             let is_fetched = turn.is_some() && is_fetchable(partition, &self.config);
-            let taken = partition.take_acks(id, session.number, SINGLE_ENTRIES_MAX.saturating_sub(entries.len()), now);
+            let singles_max = SINGLE_ENTRIES_MAX.saturating_sub(entries.len());
+            let taken = partition.take_acks(id, session.number, singles_max, &mut reason_bytes, now);
             entries.extend(taken.into_iter().map(|entry| (*key, entry)));
             if is_fetched {
                 fetched.push(*key);

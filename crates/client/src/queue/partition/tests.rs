@@ -1,3 +1,4 @@
+use highwater_types::share::FailureReason;
 use highwater_types::{PartitionId, TopicId};
 use tokio::sync::oneshot;
 
@@ -44,12 +45,13 @@ impl Test {
 
     fn decide(&mut self, lock: Lock, kind: AcknowledgeType) -> Reply {
         let (reply, result) = oneshot::channel();
-        self.partition.add_decision(Decision { lock, kind, reply: Some(reply) }, self.now);
+        self.partition.add_decision(Decision { lock, kind, reason: None, reply: Some(reply) }, self.now);
         result
     }
 
+    /// Returns the last entry of a request that has room for two bytes of reasons.
     fn send(&mut self, request: u64) -> Option<Vec<Ack>> {
-        self.partition.take_acks(request, SESSION, usize::MAX, self.now).pop()
+        self.partition.take_acks(request, SESSION, usize::MAX, &mut 2, self.now).pop()
     }
 
     /// Ends the fetch with this id, which has acquired offset 7 again.
@@ -142,4 +144,21 @@ fn an_acknowledgement_that_no_leader_takes_times_out() {
     assert!(test.partition.has_unanswered_acks());
     test.partition.time_out_acks(LOCK, test.now + LOCK);
     assert_eq!((outcome(reply), test.partition.held_count()), (Err(Outcome::NotApplied), 0));
+}
+
+#[test]
+fn reasons_divide_ranges_and_those_that_do_not_fit_wait_for_the_next_request() {
+    let (mut test, first) = Test::new();
+    for (offset, reason) in [(8, "a"), (9, "a"), (10, ""), (11, "b"), (12, "c")] {
+        let lock = Lock { offset: Offset::new(offset), ..first };
+        test.partition.add_lock(&lock, test.now);
+        let reason = FailureReason::new(reason);
+        test.partition.add_decision(Decision { lock, kind: AcknowledgeType::Reject, reason, reply: None }, test.now);
+    }
+    for (request, expected) in [(2, ["8-9 a", "10-10 "]), (3, ["11-11 b", "12-12 c"])] {
+        let ranges = entry_to_wire(id(), &test.send(request).unwrap()).ranges;
+        let ranges =
+            ranges.iter().map(|range| format!("{}-{} {}", range.first_offset, range.last_offset, range.reason));
+        assert_eq!(ranges.collect::<Vec<_>>(), expected);
+    }
 }

@@ -1,5 +1,6 @@
 mod dead;
 mod divergence;
+mod failure_reasons;
 mod model;
 mod outages;
 
@@ -29,7 +30,7 @@ fn ordered() -> ShareConfig {
 }
 
 fn one(offset: i64, kind: AcknowledgeType) -> Acknowledgement {
-    Acknowledgement { first: Offset::new(offset), last: Offset::new(offset), kind }
+    Acknowledgement { first: Offset::new(offset), last: Offset::new(offset), kind, reason: None }
 }
 
 impl Queue {
@@ -117,7 +118,7 @@ fn a_poisonous_record_holds_up_only_its_key_and_leaves_as_a_dead_letter() {
     assert_eq!(queue.leader.dead_letters().next(), None, "the decision is not saved yet");
     queue.save();
     queue.fail_over(Offset::MAX);
-    let letter = DeadLetter { offset: Offset::ZERO, delivery_count: 3, reason: DeadReason::Exhausted };
+    let letter = DeadLetter { offset: Offset::ZERO, delivery_count: 3, reason: DeadReason::Exhausted, failure: None };
     assert_eq!((queue.leader.dead_letters().collect::<Vec<_>>(), queue.fetch(1, 10)), (vec![letter], vec![]));
     queue.leader.on_dead_letter_written(Offset::ZERO);
     assert_eq!(queue.fetch(1, 10), [(2, 1)]);
@@ -244,7 +245,7 @@ fn wrong_acknowledgements_are_rejected_together_with_the_right_ones() {
         (one(3, Accept), ErrorCode::InvalidRecordState),
         (one(99, Renew), ErrorCode::InvalidRecordState),
     ] {
-        assert_eq!(queue.acknowledge(0, &[one(0, Accept), second]), Err(expected), "{second:?}");
+        assert_eq!(queue.acknowledge(0, &[one(0, Accept), second.clone()]), Err(expected), "{second:?}");
         assert_eq!(queue.leader.start(), Offset::ZERO);
     }
     queue.acknowledge(0, &[one(0, Accept)]).unwrap();

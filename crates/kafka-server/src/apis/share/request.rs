@@ -199,7 +199,12 @@ pub(super) fn acknowledgements(
         let mut next = Offset::new(*first);
         for run in types.chunk_by(|one, other| one == other) {
             let last = if has_one_for_each { next.plus(run.len() as i64 - 1) } else { Offset::new(*last) };
-            ranges.push(Acknowledgement { first: next, last, kind: acknowledge_type(run[0], is_renewal)? });
+            ranges.push(Acknowledgement {
+                first: next,
+                last,
+                kind: acknowledge_type(run[0], is_renewal)?,
+                reason: None,
+            });
             next = last.next();
         }
     }

@@ -2,6 +2,7 @@
 // Each test is one large future. That does no harm: it stays on the stack of its thread.
 #![allow(clippy::large_futures)]
 
+mod administration;
 mod groups;
 mod records;
 mod transactions;

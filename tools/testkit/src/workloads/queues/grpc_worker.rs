@@ -105,7 +105,12 @@ impl Application {
         };
         let delivery_ids = vec![delivery.delivery_id];
         stream
-            .ask(Request::Acknowledge(v1::WorkAcknowledge { delivery_ids, decision: decision.into(), delay_ms }))
+            .ask(Request::Acknowledge(v1::WorkAcknowledge {
+                delivery_ids,
+                decision: decision.into(),
+                delay_ms,
+                ..Default::default()
+            }))
             .await?;
         let result = stream.next(|mut response| response.results.pop()).await?;
         self.on_outcome(id, result.error.map(|error| error.message), false);
