@@ -159,7 +159,8 @@ mod tests {
 
     fn world() -> World {
         let mut world = World::new();
-        world.config = GroupConfig { bytes_max: BYTES_MAX, ..GroupConfig::default() };
+        world.config =
+            GroupConfig { bytes_max: BYTES_MAX, session_timeout: Duration::from_secs(600), ..GroupConfig::default() };
         world.load();
         world
     }
@@ -185,7 +186,7 @@ mod tests {
                 world.ask(request).unwrap();
             }
         }
-        for counts in [[200, 0], [5000, 0], [5000, 5000]] {
+        for counts in [[7, 1], [200, 1], [5000, 1], [5000, 5000]] {
             set_topics(&mut world, &counts);
             world.pass(RETRY_PERIOD);
             assert!(world.shard.creators.bytes() <= BYTES_MAX, "{} with {counts:?}", world.shard.creators.bytes());
