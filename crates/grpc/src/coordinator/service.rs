@@ -1,5 +1,6 @@
 //! The Coordinator service: decodes requests, and encodes the results of [`CoordinatorRequests`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -172,7 +173,8 @@ impl CoordinatorService {
     async fn fetch(&self, request: Request<FetchOffsetsRequest>) -> Result<FetchOffsetsResponse, RequestError> {
         let caller = caller_of(&request);
         let request = request.into_inner();
-        let partitions = wire::partitions(&request.partitions)?;
+        let (mut partitions, mut seen) = (wire::partitions(&request.partitions)?, BTreeSet::new());
+        partitions.retain(|partition| seen.insert(*partition));
         let fetch = FetchOffsets {
             group: names::any_group_id(&request.group_id)?,
             partitions: (!request.partitions.is_empty()).then_some(partitions),
