@@ -89,7 +89,7 @@ impl ShareSession {
             for led in waiting.at.iter().filter(|led| led.has_ended()) {
                 attempt.errors.extend(led.serve(|_, _| ()).err().map(|error| (led.partition.tp(), error)));
             }
-            let Some((mut share, bytes)) = reserve(memory).await else { return nothing() };
+            let Some((mut share, bytes)) = reserve(memory, fetch.accepted_bytes()).await else { return nothing() };
             let (large, charge) = reserved.take().unzip();
             if attempt.errors.is_empty() {
                 attempt = self.attempt(&fetch, &found, bytes, large).await;
@@ -210,9 +210,10 @@ impl ShareSession {
 
 /// Returns a share of the memory for responses, and the bytes that the response may have. `None`: the memory is used
 /// up, and the client has not read its last small response.
-async fn reserve(memory: &Arc<ConnectionMemory>) -> Option<(ResponseShare, usize)> {
-    match memory.try_reserve(SMALL_RESPONSE_BYTES) {
-        Some(share) => Some((share, RESPONSE_BYTES_MAX)),
+async fn reserve(memory: &Arc<ConnectionMemory>, wanted: usize) -> Option<(ResponseShare, usize)> {
+    let sizes = [wanted.clamp(SMALL_RESPONSE_BYTES, RESPONSE_BYTES_MAX), SMALL_RESPONSE_BYTES];
+    match sizes.into_iter().find_map(|bytes| Some((memory.try_reserve(bytes)?, bytes))) {
         None => Some((memory.wait_for_small_response().await?, SMALL_RESPONSE_BYTES)),
+        reserved => reserved,
     }
 }
