@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks the files for deployment: Compose file, systemd unit, Prometheus and Grafana. Each is checked by a linter and by
-# the rules in manifests.py, and only the unit is also run. Needs Python with venv, and apt-get if a tool is missing.
+# Checks the files for deployment: Compose file, systemd unit, Prometheus and Grafana. Each is checked by a linter and
+# by the rules in manifests.py, and the unit is also run. Needs Python with venv, and apt-get if a tool is missing.
 #   tests/deploy/check.sh target/release/highwater
 set -euo pipefail
 binary=$(realpath "$1")

@@ -169,7 +169,9 @@ def readers_of_large_records(node, topic):
 
     def read(_):
         with grpc.insecure_channel(node.kafka, [("grpc.max_receive_message_length", -1)]) as channel:
-            assert any(response.records for response in records_pb2_grpc.RecordsStub(channel).Read(request, timeout=600))
+            assert any(
+                response.records for response in records_pb2_grpc.RecordsStub(channel).Read(request, timeout=600)
+            )
 
     in_parallel(read, 50)
 

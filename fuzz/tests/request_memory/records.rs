@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
-use highwater_client::{ConsumerConfig, GroupAlteration, Offset, PartitionId, StartAt, TimestampMs, TopicAlteration};
+use highwater_client::{ConsumerConfig, GroupAlteration, NewTopic, Offset, PartitionId, StartAt, TimestampMs};
 use highwater_env::Env;
 use highwater_proto::v1::records_client::RecordsClient;
 use highwater_proto::{topic_id_bytes, v1};
@@ -19,6 +19,7 @@ use crate::node::{NAME, PARTITIONS, Permissions, TestNode};
 
 /// A third of what the batches of all partitions take.
 const MEMORY_MAX: usize = 85 << 20;
+const LARGE: &str = "large";
 
 /// Starts a node whose partitions have one batch each, with a large record and a small one.
 fn node_with_batches() -> TestNode {
@@ -141,7 +142,7 @@ fn fetched_batches_of_one_user_share_a_budget() {
 }
 
 /// Starts one worker for each of `count` queues at once. Returns the memory until each has got a record.
-fn take_one_record_from_each_queue(node: &TestNode, count: u32) -> usize {
+fn take_one_record_from_each_queue(node: &TestNode, topic: &'static str, count: u32) -> usize {
     let admin = node.connect().admin();
     let work = |queue: u32| {
         let mut client = RecordsClient::new(grpc::connect(node)).max_decoding_message_size(usize::MAX);
@@ -150,12 +151,13 @@ fn take_one_record_from_each_queue(node: &TestNode, count: u32) -> usize {
             let group_id = format!("queue-{queue}");
             let from_start = GroupAlteration::new().set("share.auto.offset.reset", "earliest");
             admin.alter_group_configs(&group_id, from_start).await.unwrap();
-            let join = v1::WorkJoin { group_id, topics: vec![NAME.to_owned()], ..Default::default() };
+            let join = v1::WorkJoin { group_id, topics: vec![topic.to_owned()], ..Default::default() };
             let join = v1::WorkRequest { request: Some(v1::work_request::Request::Join(join)) };
             let requests = stream::iter([join]).chain(stream::pending());
             let mut responses = client.work(requests).await.unwrap().into_inner();
             while responses.message().await.unwrap().unwrap().deliveries.is_empty() {}
-            responses
+            // The worker gets another record once its lock expires. Unread, that would keep the others waiting.
+            tokio::spawn(async move { while let Ok(Some(_)) = responses.message().await {} });
         }
     };
     node.serve(join_all((0..count).map(work))).1
@@ -167,20 +169,20 @@ fn workers_of_one_user_share_a_budget() {
     /// workers would add 384 MiB for their records and responses.
     const WITH_CACHE_MAX: usize = 300 << 20;
     let node = node_with_batches();
-    let peak = take_one_record_from_each_queue(&node, 48);
+    let peak = take_one_record_from_each_queue(&node, NAME, 48);
     assert!(peak <= WITH_CACHE_MAX, "{} MiB", peak >> 20);
 }
 
-/// Starts a node with one record that is larger than a user's share of the gateway's budget.
+/// Starts a node whose topic [`LARGE`] has one record, which is larger than the gateway's budget.
 fn node_with_large_record() -> TestNode {
-    let node = TestNode::start_with(Permissions::All, |broker| {
+    let mut node = TestNode::start_with(Permissions::All, |broker| {
         broker.gateway.read_bytes_max = 4 << 20;
         broker.limits.share_batch_bytes_max = 4 << 20;
         broker.limits.large_batch_bytes_max = 4 << 20;
     });
     let admin = node.connect().admin();
-    let larger = TopicAlteration::new().set("max.message.bytes", "8000000");
-    node.serve(async move { admin.alter_topic(NAME, larger).await }).0.unwrap();
+    let topic = NewTopic::new(LARGE, 1, 1).config("max.message.bytes", "8000000");
+    node.topic_id = node.serve(async move { admin.create_topic(topic).await }).0.unwrap().id;
     produce(&node, 1, Compression::None, &[&vec![0; 6 << 20]]);
     node
 }
@@ -192,7 +194,7 @@ fn readers_that_begin_together_at_a_large_record_get_it_in_turns() {
         let mut client = RecordsClient::new(grpc::connect(&node)).max_decoding_message_size(usize::MAX);
         async move {
             let partitions = vec![v1::PartitionStart::default()];
-            let request = v1::ReadRequest { topic: NAME.to_owned(), partitions, follow: true, ..Default::default() };
+            let request = v1::ReadRequest { topic: LARGE.to_owned(), partitions, follow: true, ..Default::default() };
             let mut responses = client.read(request).await.unwrap().into_inner();
             while responses.message().await.unwrap().unwrap().records.is_empty() {}
         }
@@ -203,7 +205,7 @@ fn readers_that_begin_together_at_a_large_record_get_it_in_turns() {
 
 #[test]
 fn workers_that_begin_together_at_a_large_record_get_it_in_turns() {
-    let peak = take_one_record_from_each_queue(&node_with_large_record(), 30);
+    let peak = take_one_record_from_each_queue(&node_with_large_record(), LARGE, 30);
     assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
 }
 
