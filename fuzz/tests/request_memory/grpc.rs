@@ -207,7 +207,7 @@ fn a_repeated_item_does_not_repeat_its_state_in_the_response() {
         }
     }
     assert!(excesses.is_empty(), "{excesses:#?}");
-    let expected = ["GetMetadata", "FetchOffsets", "Fetch", "DescribeProducers", "DeleteAcls"];
+    let expected = ["GetMetadata", "WatchMetadata", "FetchOffsets", "Read", "DeleteAcls"];
     assert!(expected.iter().all(|name| with_state.contains(*name)), "only these responses had state: {with_state:?}");
 }
 
