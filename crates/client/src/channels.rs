@@ -49,8 +49,8 @@ pub(crate) struct StreamChannel {
 }
 
 impl Connection {
-    fn new(connector: &Connector, address: &HostPort) -> Self {
-        Self { channel: connector.channel(address), streams: Arc::default() }
+    fn new(connector: &Connector, broker: BrokerId, address: &HostPort) -> Self {
+        Self { channel: connector.broker_channel(broker, address), streams: Arc::default() }
     }
 
     fn has_room(&self) -> bool {
@@ -94,7 +94,7 @@ impl Channels {
                 }
                 return stream;
             }
-            let another = Connection::new(connector, &connections.address);
+            let another = Connection::new(connector, broker, &connections.address);
             let stream = another.add_stream();
             connections.stream_only.push(another);
             stream
@@ -118,7 +118,7 @@ impl Channels {
         let mut brokers = self.brokers.lock();
         let connect = || Connections {
             address: address.clone(),
-            first: Connection::new(connector, address),
+            first: Connection::new(connector, broker, address),
             stream_only: Vec::new(),
         };
         let connections = brokers.entry(broker).or_insert_with(connect);

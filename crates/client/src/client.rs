@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout_at;
 
 use crate::channels::{Channels, StreamChannel};
-use crate::connector::{BrokerChannel, Connector, Login, TokenSource};
+use crate::connector::{BrokerChannel, Connector, LocalCalls, Login, TokenSource};
 use crate::deadline::from_now;
 use crate::metadata::{ClusterMetadata, TopicMetadata};
 use crate::missing_topics::MissingTopics;
@@ -24,7 +24,7 @@ use crate::read_memory::ReadMemory;
 use crate::rejection_log::RejectionLog;
 use crate::relayed::RelayedUser;
 use crate::{
-    Admin, ConnectError, Consumer, ConsumerConfig, GroupConfig, GroupConsumer, InvalidSetting, Producer,
+    Admin, BatchWriter, ConnectError, Consumer, ConsumerConfig, GroupConfig, GroupConsumer, InvalidSetting, Producer,
     ProducerConfig, QueueConfig, QueueWorker, TransactionError, TransactionalConfig, TransactionalProducer, bootstrap,
     metadata,
 };
@@ -59,6 +59,7 @@ pub struct ClientBuilder {
     token: Option<TokenSource>,
     client_id: Option<String>,
     env: Option<Env>,
+    local: Option<(BrokerId, LocalCalls)>,
     #[cfg(feature = "tls")]
     tls: Option<crate::ClientTls>,
     connect_timeout: Duration,
@@ -117,6 +118,7 @@ impl Client {
             token: None,
             client_id: None,
             env: None,
+            local: None,
             #[cfg(feature = "tls")]
             tls: None,
             connect_timeout: Duration::from_secs(10),
@@ -148,6 +150,12 @@ impl Client {
     /// Creates a producer. It can be cloned, to send from several tasks. Fails if a setting can't be used.
     pub fn producer(&self, config: ProducerConfig) -> Result<Producer, InvalidSetting> {
         Producer::new(Arc::clone(&self.inner), config)
+    }
+
+    /// Creates a writer of finished batches. This is for the services of a broker.
+    #[doc(hidden)]
+    pub fn batch_writer(&self) -> BatchWriter {
+        BatchWriter::new(Arc::clone(&self.inner))
     }
 
     /// Creates a consumer that has no partitions assigned yet.
@@ -272,6 +280,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Reaches this broker by function calls instead of a connection. This is for the services of a broker.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn local_broker(mut self, local: Option<(BrokerId, LocalCalls)>) -> Self {
+        self.local = local;
+        self
+    }
+
     /// Sets how long [`build`](Self::build) tries to reach a broker. Default: 10 s.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
@@ -332,7 +348,7 @@ impl ClientBuilder {
             unreachable: watch::Sender::new(None),
             rejected: watch::Sender::new(None),
             stale: Arc::default(),
-            connector: Connector { env, login, client_id },
+            connector: Connector { env, login, client_id, local: self.local },
             channels: Arc::default(),
             bootstrap,
             failures: Arc::default(),

@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
 use highwater_env::{Env, LastArrival, watched_channel};
 use highwater_proto::{CLIENT_ID_HEADER, relay};
 use http_body_util::BodyExt as _;
@@ -18,7 +18,7 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderValue, Request, Response, header};
 use tonic::transport::Channel;
 
-use highwater_types::HostPort;
+use highwater_types::{BrokerId, HostPort};
 
 use crate::ConnectError;
 
@@ -27,6 +27,9 @@ const USER_AGENT: &str = concat!("highwater-rust/", env!("CARGO_PKG_VERSION"));
 
 /// A function that returns the token with which a client authenticates.
 pub(crate) type TokenSource = Arc<dyn Fn() -> io::Result<String> + Send + Sync>;
+
+/// A function that calls the services of a broker in this process.
+pub type LocalCalls = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// The credentials with which a client authenticates.
 #[derive(Clone)]
@@ -91,22 +94,44 @@ pub(crate) struct Connector {
     pub env: Env,
     pub login: Option<Login>,
     pub client_id: Option<HeaderValue>,
+    /// The broker in whose process the client runs.
+    pub local: Option<(BrokerId, LocalCalls)>,
 }
 
 impl Connector {
+    /// Returns a connection to the broker at `address`, which needs no network if it runs in this process.
+    pub fn broker_channel(&self, broker: BrokerId, address: &HostPort) -> BrokerChannel {
+        match &self.local {
+            Some((local, calls)) if *local == broker => {
+                self.over(Transport::Local(Arc::clone(calls)), LastArrival::now())
+            }
+            _ => self.channel(address),
+        }
+    }
+
     /// Returns a connection to one broker. It connects when it is first used.
     pub fn channel(&self, address: &HostPort) -> BrokerChannel {
         let slow_arrival = LastArrival::now();
         let channel = watched_channel(&self.env.net, &address.host, address.port, Some(slow_arrival.clone()));
-        let (login, client_id) = (self.login.clone(), self.client_id.clone());
-        BrokerChannel { channel, login, client_id, on_behalf_of: None, slow_arrival, last_arrival: None }
+        self.over(Transport::Network(channel), slow_arrival)
     }
+
+    fn over(&self, transport: Transport, slow_arrival: LastArrival) -> BrokerChannel {
+        let (login, client_id) = (self.login.clone(), self.client_id.clone());
+        BrokerChannel { transport, login, client_id, on_behalf_of: None, slow_arrival, last_arrival: None }
+    }
+}
+
+#[derive(Clone)]
+enum Transport {
+    Network(Channel),
+    Local(LocalCalls),
 }
 
 /// A connection to one broker. Clones share it.
 #[derive(Clone)]
 pub(crate) struct BrokerChannel {
-    channel: Channel,
+    transport: Transport,
     login: Option<Login>,
     client_id: Option<HeaderValue>,
     /// The value of [`relay::HEADER`] in the calls of this handle.
@@ -143,7 +168,10 @@ impl Service<Request<Body>> for BrokerChannel {
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        Service::<Request<Body>>::poll_ready(&mut self.channel, cx)
+        match &mut self.transport {
+            Transport::Network(channel) => Service::<Request<Body>>::poll_ready(channel, cx),
+            Transport::Local(_) => Poll::Ready(Ok(())),
+        }
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
@@ -158,7 +186,11 @@ impl Service<Request<Body>> for BrokerChannel {
         }
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
         let last_arrival = self.last_arrival.clone();
-        Box::pin(self.channel.call(request).map_ok(|response| match last_arrival {
+        let response = match &mut self.transport {
+            Transport::Network(channel) => channel.call(request).left_future(),
+            Transport::Local(calls) => calls(request).map(Ok).right_future(),
+        };
+        Box::pin(response.map_ok(|response| match last_arrival {
             Some(last_arrival) => response.map(|body| track_arrivals(body, last_arrival)),
             None => response,
         }))

@@ -103,3 +103,8 @@ pub use producer::{
 };
 pub use queue::{Confirmation, QueueConfig, QueueDelivery, QueueWorker};
 pub use tonic::async_trait;
+#[doc(hidden)]
+pub use {
+    connector::LocalCalls,
+    producer::{BatchWriter, WrittenBatch},
+};

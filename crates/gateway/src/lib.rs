@@ -12,6 +12,7 @@ mod availability;
 mod caller;
 mod delivery_ids;
 mod error;
+mod idempotent;
 mod groups;
 mod publish;
 mod publisher;
@@ -23,12 +24,15 @@ mod service;
 mod stalls;
 mod state;
 mod subscribe;
+mod token_checksum;
 mod trace_context;
+mod transaction;
 mod wire;
 mod work;
 
 use std::sync::Arc;
 
+use highwater_client::{BrokerId, LocalCalls};
 use highwater_env::Env;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -68,6 +72,13 @@ impl Gateway {
     #[must_use]
     pub fn join_traces(self, joins_traces: bool) -> Self {
         Self { joins_traces, ..self }
+    }
+
+    /// Lets the gateway reach the broker that it runs in by function calls, instead of a connection.
+    #[must_use]
+    pub fn within_broker(self, broker: BrokerId, calls: LocalCalls) -> Self {
+        self.state.set_local_broker(broker, calls);
+        self
     }
 
     /// Returns the switch by which the broker sends gRPC clients away.

@@ -1,6 +1,9 @@
 //! The calls `Publish` and `PublishStream`: hand records to producers, and report what became of each.
 
-use highwater_client::{Delivery, ErrorCode, Operation, PartitionId, ProduceError, RecordMetadata, TopicRef};
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use highwater_client::{Acks, Delivery, ErrorCode, Operation, PartitionId, ProduceError, RecordMetadata, TopicRef};
 use highwater_limits::Charge;
 use highwater_proto::v1;
 use highwater_security::ShareOwner;
@@ -9,15 +12,26 @@ use tokio::runtime::Handle;
 
 use crate::caller::Caller;
 use crate::error::{IntoError as _, invalid};
-use crate::state::{GatewayState, SharedProducer};
-use crate::{publisher, wire};
+use crate::state::GatewayState;
+use crate::{idempotent, publisher, wire};
 
 /// The records of a request that producers have accepted, in the request's order. The outcome of each may still be
 /// unknown.
 pub(crate) enum Accepted {
     Sent(SentRecords),
-    /// The request came from a publisher with an id, and its records are stored.
-    Stored(publisher::StoredRequest),
+    /// The request has a publish token or a publisher id, and the outcome of each record is known.
+    Stored(StoredRequest),
+}
+
+/// A request whose writes have ended.
+#[derive(Default)]
+pub(crate) struct StoredRequest {
+    /// The outcome of each record, in the request's order.
+    pub results: Vec<v1::PublishResult>,
+    /// True if it was stored before this call.
+    pub before: bool,
+    /// The publish token for the next request. Empty if there is none.
+    pub next_token: Bytes,
 }
 
 /// The records of one request in a shared producer. They count against their user's share of its buffer until all
@@ -83,31 +97,40 @@ pub(crate) async fn accept(
 ) -> Result<Accepted, v1::Error> {
     check(caller, &request)?;
     caller.auto_create_topic(&request.topic).await;
+    if !request.publish_token.is_empty() {
+        return Box::pin(idempotent::publish(state, caller, &request)).await.map(Accepted::Stored);
+    }
     if !request.publisher_id.is_empty() {
         return Box::pin(publisher::publish(state, caller, &request, failed_before)).await.map(Accepted::Stored);
     }
     if request.sequence != 0 {
         return Err(invalid("a sequence needs a publisher_id; without one, a repeated request is stored again"));
     }
-    let SharedProducer { producer, buffer } = state.producer(wire::parse_acks(request.acks)?).await?;
+    let acks = wire::parse_acks(request.acks)?;
+    let producer = &state.producer(acks).await?.producer;
     state.find_topic(&request.topic).await?;
     let client = state.node_client().await?;
-    let topic = TopicRef::from(request.topic.clone());
-    let share = buffer.share(caller.share_owner());
-    let bytes = request.encoded_len() + request.records.len() * (RECORD_OVERHEAD_BYTES + RESULT_BYTES);
-    share.wait_for_room(bytes).await;
-    let mut sent =
-        SentRecords { deliveries: Vec::with_capacity(request.records.len()), charge: Some(share.charge(bytes)) };
+    let charge = Some(charge_buffer(state, caller, acks, &request).await?);
+    let mut sent = SentRecords { deliveries: Vec::with_capacity(request.records.len()), charge };
+    let topic = TopicRef::from(request.topic);
+    let partitions: Vec<_> = request.records.iter().map(|record| record.partition.unwrap_or(0)).collect();
+    let mut waiting: VecDeque<_> =
+        request.records.into_iter().map(|record| wire::to_producer_record(&topic, record)).collect();
     // The producer waits a moment for a missing topic or partition. The other records do not wait again.
     let mut missing: Option<v1::Error> = None;
-    for record in request.records {
+    loop {
+        if missing.is_none() {
+            let accepted = producer.send_without_waiting(&mut waiting);
+            sent.deliveries.extend(accepted.into_iter().map(|accepted| accepted.map_err(|error| error.into_error())));
+        }
+        let Some(record) = waiting.pop_front() else { return Ok(Accepted::Sent(sent)) };
         let is_known = || {
-            let partition = PartitionId::new(record.partition.unwrap_or(0));
-            client.metadata().topic(&request.topic).is_some_and(|topic| topic.partition(partition).is_some())
+            let partition = PartitionId::new(partitions[sent.deliveries.len()]);
+            client.metadata().topic(topic.as_str()).is_some_and(|topic| topic.partition(partition).is_some())
         };
         let accepted = match missing.as_ref().filter(|_| !is_known()) {
             Some(error) => Err(error.clone()),
-            None => producer.send(wire::to_producer_record(&topic, record)).await.map_err(|error| error.into_error()),
+            None => producer.send(record).await.map_err(|error| error.into_error()),
         };
         if let Err(error) = &accepted
             && matches!(error.error_code(), ErrorCode::UnknownTopic | ErrorCode::UnknownPartition)
@@ -116,7 +139,19 @@ pub(crate) async fn accept(
         }
         sent.deliveries.push(accepted);
     }
-    Ok(Accepted::Sent(sent))
+}
+
+/// Charges the caller for the batches and the results of a request. Waits while it has its share of the buffer.
+pub(crate) async fn charge_buffer(
+    state: &GatewayState,
+    caller: &Caller,
+    acks: Acks,
+    request: &v1::PublishRequest,
+) -> Result<Charge<ShareOwner>, v1::Error> {
+    let share = state.producer(acks).await?.buffer.share(caller.share_owner());
+    let bytes = request.encoded_len() + request.records.len() * (RECORD_OVERHEAD_BYTES + RESULT_BYTES);
+    share.wait_for_room(bytes).await;
+    Ok(share.charge(bytes))
 }
 
 /// A request whose response is still to come.
@@ -152,13 +187,13 @@ impl Publishing {
 impl Accepted {
     /// Waits until the outcome of every record is known. Returns one result for each.
     async fn respond(self, correlation_id: u64) -> v1::PublishResponse {
-        let (mut results, is_duplicate) = match self {
-            Self::Sent(sent) => (sent.settle().await, false),
-            Self::Stored(stored) => (stored.results, stored.before),
+        let StoredRequest { mut results, before, next_token } = match self {
+            Self::Sent(sent) => StoredRequest { results: sent.settle().await, ..StoredRequest::default() },
+            Self::Stored(stored) => stored,
         };
         let error = failure(&results);
         bound_messages(&mut results, MESSAGES_BYTES_MAX);
-        v1::PublishResponse { correlation_id, results, error, is_duplicate }
+        v1::PublishResponse { correlation_id, results, error, is_duplicate: before, publish_token: next_token }
     }
 }
 

@@ -31,8 +31,8 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use highwater_client::{
-    Acks, Client, ErrorCode, GroupMetadata, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, ProduceError,
-    ProducerConfig, TopicId, TopicRef, TransactionError, TransactionalConfig, TransactionalProducer,
+    Acks, Client, ErrorCode, GroupMetadata, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, TopicId,
+    TransactionError, TransactionalProducer,
 };
 use highwater_limits::{FairSlots, Slot};
 use highwater_proto::v1;
@@ -42,17 +42,14 @@ use tokio::time::Instant;
 
 use crate::caller::Caller;
 use crate::error::{IntoError as _, invalid};
-use crate::publish::stored_at;
-use crate::state::{DELIVERY_TIMEOUT, GatewayState};
-use crate::wire;
+use crate::publish::{StoredRequest, stored_at};
+use crate::state::GatewayState;
+use crate::{transaction, wire};
 use stored::{SequenceCheck, StoredRange, check_sequence, digest};
 
 const ID_MAX: usize = 200;
 /// The time without a request after which a session is closed. The publisher's next request opens a new one.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
-/// A broker that dies during a request leaves its transaction open. Readers of committed records then wait for this
-/// long, unless the publisher sends another request.
-const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The partition for which the sequence number is committed.
 const SEQUENCE_PARTITION: PartitionId = PartitionId::new(0);
 
@@ -145,13 +142,6 @@ impl SessionSlot {
     }
 }
 
-/// A request that is stored: where its records are, in the request's order.
-pub(crate) struct StoredRequest {
-    pub results: Vec<v1::PublishResult>,
-    /// True if it was stored before this call.
-    pub before: bool,
-}
-
 /// Stores the request's records, if they are not stored already.
 pub(crate) async fn publish(
     state: &GatewayState,
@@ -164,7 +154,7 @@ pub(crate) async fn publish(
     let active = state.publishers.slot(&key, caller.share_owner())?;
     let mut kept = active.slot.session.lock().await;
     // The topic is checked first, so that a request to a missing topic leaves no transactional id behind.
-    let topic_id = state.find_topic(&request.topic).await?;
+    let topic_id = state.find_topic(&request.topic).await?.id;
     // The session leaves its slot while it is in use: see the invariants above.
     if let Some(session) = kept.take().filter(|session| session.topic_id == topic_id) {
         let (published, session) = session.publish(&key, request, failed_before).await;
@@ -197,7 +187,7 @@ pub(crate) async fn last_sequence(
     let active = state.publishers.slot(&key, caller.share_owner())?;
     let mut kept = active.slot.session.lock().await;
     *kept = None;
-    let session = PublisherSession::open(state, caller, &key, state.find_topic(topic).await?).await?;
+    let session = PublisherSession::open(state, caller, &key, state.find_topic(topic).await?.id).await?;
     Ok(kept.insert(session).stored.as_ref().map_or(0, |stored| stored.last))
 }
 
@@ -272,14 +262,10 @@ impl PublisherSession {
         topic_id: TopicId,
     ) -> Result<Self, v1::Error> {
         let client = caller.cluster_client(state.node_client().await?, Relay::Publisher);
-        let buffer_bytes = state.producer_buffer_bytes();
-        let config = TransactionalConfig::new(transactional_id(publisher, topic))
-            .timeout(TRANSACTION_TIMEOUT)
-            .producer(ProducerConfig::default().buffer_bytes(buffer_bytes).delivery_timeout(DELIVERY_TIMEOUT));
         // The producer is opened before the group is asked. An attempt that was cancelled may have left its
         // transaction open, and the group responds only after the end of that transaction. Opening the producer ends
         // it. From then on nobody else can change the group's offset.
-        let producer = client.transactional_producer(config).await.map_err(|error| error.into_error())?;
+        let producer = transaction::open_producer(state, caller, transaction::id_of(publisher, topic)).await?;
         let committed = client.admin().stable_group_offset(&group(publisher), topic, SEQUENCE_PARTITION).await;
         let stored = committed
             .map_err(|error| error.into_error())?
@@ -296,9 +282,11 @@ impl PublisherSession {
     ) -> (SessionOutcome, Option<Self>) {
         let digest = digest(&request.records);
         let outcome = match check_sequence(self.stored.as_ref(), request.sequence, digest, failed_before) {
-            SequenceCheck::StoredBefore(positions) => {
-                SessionOutcome::Stored(StoredRequest { results: positions.results(&request.records), before: true })
-            }
+            SequenceCheck::StoredBefore(positions) => SessionOutcome::Stored(StoredRequest {
+                results: positions.results(&request.records),
+                before: true,
+                ..Default::default()
+            }),
             SequenceCheck::Gap { expected } => {
                 SessionOutcome::out_of_order(request, &format!("the next one is {expected}"), false)
             }
@@ -311,7 +299,7 @@ impl PublisherSession {
                 SessionOutcome::out_of_order(request, &why, true)
             }
             SequenceCheck::Store => match self.store(key, request, digest).await {
-                Ok(results) => SessionOutcome::Stored(StoredRequest { results, before: false }),
+                Ok(results) => SessionOutcome::Stored(StoredRequest { results, ..Default::default() }),
                 // The session has the address of its first request, which an ACL may deny by now.
                 Err(StoreFailure::Aborted(error)) if error.error_code() == ErrorCode::TopicNotAuthorized => {
                     return (SessionOutcome::Outdated(error), None);
@@ -331,24 +319,14 @@ impl PublisherSession {
         digest: u32,
     ) -> Result<Vec<v1::PublishResult>, StoreFailure> {
         let transaction = self.producer.begin().await?;
-        let topic_ref = TopicRef::from(topic.clone());
-        let sent = async {
-            let mut deliveries = Vec::with_capacity(request.records.len());
-            for record in request.records.iter().cloned() {
-                deliveries.push(transaction.send(wire::to_producer_record(&topic_ref, record)).await?);
-            }
-            try_join_all(deliveries).await
-        };
-        let sent: Result<Vec<_>, ProduceError> = sent.await;
-        let positions: Vec<_> = match sent {
+        let sent = async { try_join_all(transaction::send(&transaction, topic, &request.records).await?).await };
+        let positions: Vec<_> = match sent.await {
             Ok(positions) => positions.iter().map(stored_at).collect(),
             Err(failed) => {
-                let code = failed.code;
                 transaction.abort().await?;
-                let message = format!("no record of the request is stored: {}", failed.message);
-                let mut error = v1::Error { message, outcome_unknown: false, ..failed.into_error() };
-                error.retriable |= is_fencing(code);
-                return Err(if is_fencing(code) { StoreFailure::Fenced(error) } else { StoreFailure::Aborted(error) });
+                let failure =
+                    if transaction::is_fencing(failed.code) { StoreFailure::Fenced } else { StoreFailure::Aborted };
+                return Err(failure(transaction::aborted(failed)));
             }
         };
         let stored = StoredRange::after(self.stored.as_ref(), request.sequence, digest, positions.clone());
@@ -385,20 +363,8 @@ impl PublisherSession {
     }
 }
 
-/// Returns whether a record was rejected because another broker serves this publisher now.
-fn is_fencing(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::ProducerFenced | ErrorCode::InvalidProducerEpoch | ErrorCode::InvalidProducerIdMapping)
-}
-
 fn group(publisher: &str) -> String {
     format!("{PUBLISHER_PREFIX}{publisher}")
-}
-
-/// The separator is a slash, which neither publishers' ids nor topics can have, so the last slash always separates the
-/// topic. With a dot, publisher `a.b` with topic `c` would share its id with publisher `a` and topic `b.c`, and they
-/// would fence each other forever.
-fn transactional_id(publisher: &str, topic: &str) -> String {
-    format!("{PUBLISHER_PREFIX}{publisher}/{topic}")
 }
 
 #[cfg(test)]
@@ -406,11 +372,6 @@ mod tests {
     use super::*;
 
     const USER: ShareOwner = ShareOwner::Address(None);
-
-    #[test]
-    fn no_two_publishers_share_a_transactional_id() {
-        assert_ne!(transactional_id("a.b", "c"), transactional_id("a", "b.c"));
-    }
 
     #[test]
     fn a_request_that_can_not_be_stored_exactly_once_is_rejected() {

@@ -3,13 +3,14 @@
 //! share of the memory until they are sent.
 
 use std::convert::Infallible;
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
 use highwater_proto::vectored::{self, VectoredMessage};
-use highwater_proto::{RequestCodec, RequestMessage, v1};
+use highwater_proto::{REQUEST_ELEMENTS_MAX, RequestCodec, RequestMessage, v1};
 use prost::bytes::Buf;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codec::{Codec, DecodeBuf, Decoder};
@@ -24,7 +25,7 @@ use crate::request_budget::LargestRequest;
 use crate::service::Service;
 
 /// The largest request that does not publish, in bytes after decompression. These have only names and positions.
-const REQUEST_BYTES_MAX: usize = 1 << 20;
+pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone)]
 pub(crate) struct RecordsService {
@@ -65,7 +66,7 @@ where
         let largest = LargestRequest::default();
         let has_unknown_encoding = encoding(&request).is_some_and(|encoding| encoding != "gzip");
         request.extensions_mut().insert(largest.clone());
-        let codec = PublishCodec { records_max: self.records_max, largest };
+        let codec = SizedCodec::<v1::PublishResponse, v1::PublishRequest>::new(self.records_max, largest);
         let service = Arc::clone(&self.service);
         let mut grpc = Grpc::new(codec).max_decoding_message_size(self.message_bytes_max).accept_compressed(Gzip);
         match request.uri().path() {
@@ -84,16 +85,24 @@ where
                 Ok(grpc.streaming(publish, request).await)
             }),
             _ if has_unknown_encoding => self.others.call(request),
-            "/highwater.v1.Records/Read" => respond_with_records(service, request, |service, call| async move {
-                let (metadata, extensions, mut requests) = call.into_parts();
-                let request = requests.message().await?.ok_or_else(|| Status::internal("the call has no request"))?;
-                service.read(Request::from_parts(metadata, extensions, request)).await
-            }),
-            "/highwater.v1.Records/Subscribe" => {
-                respond_with_records(service, request, |service, call| async move { service.subscribe(call).await })
+            "/highwater.v1.Records/Read" => {
+                respond_with_records(service, request, REQUEST_BYTES_MAX, |service, call| async move {
+                    let (metadata, extensions, mut requests) = call.into_parts();
+                    let request =
+                        requests.message().await?.ok_or_else(|| Status::internal("the call has no request"))?;
+                    service.read(Request::from_parts(metadata, extensions, request)).await
+                })
             }
+            "/highwater.v1.Records/Subscribe" => respond_with_records(
+                service,
+                request,
+                self.message_bytes_max.max(REQUEST_BYTES_MAX),
+                |service, call| async move { service.subscribe(call).await },
+            ),
             "/highwater.v1.Records/Work" => {
-                respond_with_records(service, request, |service, call| async move { service.work(call).await })
+                respond_with_records(service, request, REQUEST_BYTES_MAX, |service, call| async move {
+                    service.work(call).await
+                })
             }
             _ => self.others.call(request),
         }
@@ -110,6 +119,7 @@ fn encoding<B>(request: &http::Request<B>) -> Option<&http::HeaderValue> {
 fn respond_with_records<B, Q, R, F>(
     service: Arc<Service>,
     request: http::Request<B>,
+    request_bytes_max: usize,
     handle: impl FnOnce(Arc<Service>, Request<Streaming<Q>>) -> F,
 ) -> BoxFuture<'static, Result<http::Response<tonic::body::Body>, Infallible>>
 where
@@ -120,8 +130,9 @@ where
     F: Future<Output = Result<Response<ResponseStream<R>>, Status>> + Send + 'static,
 {
     let compression = encoding(&request).map(|_| Gzip);
-    let decoder = RequestCodec::<R, Q>::default().decoder();
-    let decode = |body| Streaming::new_request(decoder, body, compression, Some(REQUEST_BYTES_MAX));
+    let largest = request.extensions().get().cloned().unwrap_or_default();
+    let decoder = SizedCodec::<R, Q>::new(REQUEST_ELEMENTS_MAX, largest);
+    let decode = |body| Streaming::new_request(decoder, body, compression, Some(request_bytes_max));
     let call = Request::from_http(request.map(decode));
     let share = service.read_memory(&call);
     let encode = move |response: R| {
@@ -135,36 +146,40 @@ where
     })
 }
 
-type LimitedCodec = RequestCodec<v1::PublishResponse, v1::PublishRequest>;
-
-/// Also notes the size of each request, for the budget of publish requests.
-#[derive(Clone)]
-struct PublishCodec {
-    records_max: usize,
+/// Also notes the size of each request `Q`, for the budget of publish requests.
+struct SizedCodec<R, Q> {
+    elements_max: usize,
     largest: LargestRequest,
+    messages: PhantomData<fn(R) -> Q>,
 }
 
-impl Codec for PublishCodec {
-    type Encode = v1::PublishResponse;
-    type Decode = v1::PublishRequest;
-    type Encoder = <LimitedCodec as Codec>::Encoder;
+impl<R, Q> SizedCodec<R, Q> {
+    fn new(elements_max: usize, largest: LargestRequest) -> Self {
+        Self { elements_max, largest, messages: PhantomData }
+    }
+}
+
+impl<R: prost::Message + 'static, Q: RequestMessage + 'static> Codec for SizedCodec<R, Q> {
+    type Encode = R;
+    type Decode = Q;
+    type Encoder = <RequestCodec<R, Q> as Codec>::Encoder;
     type Decoder = Self;
 
     fn encoder(&mut self) -> Self::Encoder {
-        LimitedCodec::default().encoder()
+        RequestCodec::<R, Q>::default().encoder()
     }
 
     fn decoder(&mut self) -> Self {
-        self.clone()
+        Self::new(self.elements_max, self.largest.clone())
     }
 }
 
-impl Decoder for PublishCodec {
-    type Item = v1::PublishRequest;
+impl<R, Q: RequestMessage> Decoder for SizedCodec<R, Q> {
+    type Item = Q;
     type Error = Status;
 
-    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Self::Item>, Status> {
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Q>, Status> {
         self.largest.note(message.remaining());
-        LimitedCodec::with_elements_max(self.records_max).decode(message)
+        RequestCodec::<R, Q>::with_elements_max(self.elements_max).decode(message)
     }
 }

@@ -25,7 +25,7 @@ use crate::request_budget::RequestShare;
 use crate::responses::{Responses, responses};
 use crate::state::GatewayState;
 use crate::subscribe;
-use crate::{trace_context, work};
+use crate::{idempotent, trace_context, work};
 
 /// The request that joins a group may take this long to arrive.
 const JOIN_WAIT: Duration = Duration::from_secs(10);
@@ -43,6 +43,20 @@ impl Service {
     /// Returns the share of the memory for readers that the sender of `call` has.
     pub fn read_memory<T>(&self, call: &Request<T>) -> ByteShare<ShareOwner> {
         self.state.read_memory.share(self.state.caller(call).share_owner())
+    }
+
+    /// Admits and runs a call that prepares for publishing to a topic.
+    async fn call_as_writer<T>(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        call: impl Future<Output = Result<T, v1::Error>> + Unpin,
+    ) -> Result<T, Status> {
+        caller.check_topic(Operation::Write, topic).map_err(status)?;
+        let _slot = self.state.admit_call(caller).map_err(status)?;
+        caller.auto_create_topic(topic).await;
+        let result = self.state.availability.guard(call).await?;
+        result.inspect_err(|error| caller.note_error(topic, error)).map_err(status)
     }
 }
 
@@ -89,18 +103,26 @@ impl Records for Service {
         Ok(Response::new(self.state.availability.guard_stream(out)))
     }
 
+    async fn get_publish_token(
+        &self,
+        request: Request<v1::GetPublishTokenRequest>,
+    ) -> Result<Response<v1::GetPublishTokenResponse>, Status> {
+        let caller = self.state.caller(&request);
+        let v1::GetPublishTokenRequest { topic, unused_token } = request.get_ref();
+        let token = Box::pin(idempotent::new_token(&self.state, topic, unused_token));
+        Ok(Response::new(v1::GetPublishTokenResponse {
+            publish_token: self.call_as_writer(&caller, topic, token).await?,
+        }))
+    }
+
     async fn get_publisher(
         &self,
         request: Request<v1::GetPublisherRequest>,
     ) -> Result<Response<v1::GetPublisherResponse>, Status> {
         let caller = self.state.caller(&request);
         let v1::GetPublisherRequest { topic, publisher_id } = request.get_ref();
-        caller.check_topic(Operation::Write, topic).map_err(status)?;
-        let _slot = self.state.admit_call(&caller).map_err(status)?;
-        caller.auto_create_topic(topic).await;
         let found = Box::pin(publisher::last_sequence(&self.state, &caller, publisher_id, topic));
-        let found = self.state.availability.guard(found).await?;
-        let last_sequence = found.inspect_err(|error| caller.note_error(topic, error)).map_err(status)?;
+        let last_sequence = self.call_as_writer(&caller, topic, found).await?;
         Ok(Response::new(v1::GetPublisherResponse { last_sequence }))
     }
 
@@ -140,7 +162,7 @@ impl Records for Service {
         let (responses, out) = responses();
         let state = Arc::clone(&self.state);
         let caller = state.caller(&request);
-        tokio::spawn(Box::pin(subscribe::subscribe(state, caller, request.into_inner(), responses)));
+        tokio::spawn(Box::pin(subscribe::subscribe(state, caller, request, responses)));
         Ok(Response::new(self.state.availability.guard_stream(out)))
     }
 

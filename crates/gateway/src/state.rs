@@ -3,10 +3,13 @@
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use highwater_client::{Acks, Client, ErrorCode, Producer, ProducerConfig, TopicId};
-use highwater_env::Env;
+use highwater_client::{
+    Acks, BatchWriter, BrokerId, Client, ErrorCode, LocalCalls, Producer, ProducerConfig, TimestampMs, TopicMetadata,
+};
+use highwater_env::{Entropy, Env};
 use highwater_limits::{FairBytes, FairSlots, LogLimiter, Slot};
 use highwater_proto::v1;
 use highwater_security::{ClientIdentity, Relay, ShareOwner};
@@ -52,7 +55,9 @@ pub(crate) struct GatewayState {
     bootstrap: String,
     control: ClientControl,
     env: Env,
+    local_broker: OnceLock<(BrokerId, LocalCalls)>,
     client: OnceCell<Client>,
+    batch_writer: OnceCell<BatchWriter>,
     unacknowledged: OnceCell<SharedProducer>,
     by_leader: OnceCell<SharedProducer>,
     by_all: OnceCell<SharedProducer>,
@@ -92,7 +97,9 @@ impl GatewayState {
             bootstrap,
             control,
             env,
+            local_broker: OnceLock::new(),
             client: OnceCell::new(),
+            batch_writer: OnceCell::new(),
             unacknowledged: OnceCell::new(),
             by_leader: OnceCell::new(),
             by_all: OnceCell::new(),
@@ -116,9 +123,36 @@ impl GatewayState {
 
     /// Returns a client of the cluster that has the permissions of `caller`, and its share of the memory.
     pub async fn client_for(&self, caller: &Caller) -> Result<Client, v1::Error> {
-        let client = caller.cluster_client(self.node_client().await?, Relay::Gateway);
-        let owner = caller.share_owner();
+        Ok(caller.cluster_client(&self.node_reader(caller).await?, Relay::Gateway))
+    }
+
+    /// Returns a client of the cluster that may do everything, with the share of the memory that `caller` has.
+    pub async fn node_reader(&self, caller: &Caller) -> Result<Client, v1::Error> {
+        let (client, owner) = (self.node_client().await?, caller.share_owner());
         Ok(client.reading_within(self.fetch_memory.share(owner.clone()), self.read_memory.share(owner)))
+    }
+
+    /// Sets the broker that the gateway runs in. Only a call before the first request has an effect.
+    pub fn set_local_broker(&self, broker: BrokerId, calls: LocalCalls) {
+        self.local_broker.get_or_init(|| (broker, calls));
+    }
+
+    pub fn now(&self) -> TimestampMs {
+        TimestampMs::new(self.env.clock.now_ms())
+    }
+
+    /// Returns the version of the metadata that the gateway's client has. 0 before it has connected.
+    pub fn metadata_version(&self) -> u64 {
+        self.client.get().map_or(0, |client| client.metadata().version().get())
+    }
+
+    pub fn entropy(&self) -> &dyn Entropy {
+        &*self.env.entropy
+    }
+
+    /// Returns the writer for the requests of all users that have a publish token.
+    pub async fn batch_writer(&self) -> Result<&BatchWriter, v1::Error> {
+        self.batch_writer.get_or_try_init(|| async { Ok(self.node_client().await?.batch_writer()) }).await
     }
 
     /// Returns the client that may do everything. It connects with the first call. If that fails, the next call tries
@@ -126,20 +160,39 @@ impl GatewayState {
     pub async fn node_client(&self) -> Result<&Client, v1::Error> {
         let connect = || {
             let client = Client::builder().bootstrap([&self.bootstrap]).env(self.env.clone());
-            client.connect_timeout(CONNECT_TIMEOUT).topic_wait(TOPIC_WAIT).build()
+            client
+                .local_broker(self.local_broker.get().cloned())
+                .connect_timeout(CONNECT_TIMEOUT)
+                .topic_wait(TOPIC_WAIT)
+                .build()
         };
         self.client.get_or_try_init(connect).await.map_err(|error| error.into_error())
     }
 
-    /// Returns the id of the topic with this name. Waits for a topic that may have been created a moment ago.
-    pub async fn find_topic(&self, name: &str) -> Result<TopicId, v1::Error> {
+    /// Returns the topic with this name. Waits for a topic that may have been created a moment ago.
+    pub async fn find_topic(&self, name: &str) -> Result<Arc<TopicMetadata>, v1::Error> {
         let client = self.node_client().await?;
         let wait = self.missing().wait_for(name, Instant::now());
         if let Ok(Some(topic)) = timeout(wait, client.topic(name)).await {
-            return Ok(topic.id);
+            return Ok(topic);
         }
         self.missing().note(name, Instant::now());
         Err(v1::Error::new(ErrorCode::UnknownTopic, format!("unknown topic {name:?}; create it, or check the name")))
+    }
+
+    /// Returns the topic like [`Self::find_topic`]. Unless it `is_current`, first waits a moment for newer metadata.
+    pub async fn find_topic_with(
+        &self,
+        name: &str,
+        is_current: impl Fn(&TopicMetadata) -> bool,
+    ) -> Result<Arc<TopicMetadata>, v1::Error> {
+        let topic = self.find_topic(name).await?;
+        if is_current(&topic) {
+            return Ok(topic);
+        }
+        let client = self.node_client().await?;
+        let newer = client.metadata_when(|image| image.topic(name).is_some_and(|topic| is_current(topic)));
+        Ok(timeout(TOPIC_WAIT, newer).await.ok().and_then(|image| image.topic(name).cloned()).unwrap_or(topic))
     }
 
     fn missing(&self) -> MutexGuard<'_, MissingTopics> {

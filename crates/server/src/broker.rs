@@ -21,7 +21,7 @@ use highwater_broker::quotas::ServiceQuotas;
 use highwater_broker::{BrokerApi, BrokerConfig, BrokerParts, BrokerScrape, Fatal, FatalSignal, StartError};
 use highwater_env::{Env, Listener, ListenerRole};
 use highwater_gateway::{Availability, ClientControl, Gateway};
-use highwater_grpc::{GrpcBrokers, Health, client_routes, node_routes, start_servers};
+use highwater_grpc::{GrpcBrokers, Health, client_routes, local_calls, node_routes, start_servers};
 use highwater_kafka_server::KafkaConnections;
 use highwater_metadata::{DEFAULT_LISTENER, NODES_LISTENER, NamedEndpoint};
 use highwater_mirror::{MirrorService, SourceDirectory};
@@ -117,7 +117,8 @@ impl Broker {
         let coordinators = Arc::clone(&joined.coordinators);
         let mirrors = MirrorService::start(api.clone(), coordinators, sources, &parts.replicas.tasks, &parts.mirrors);
         let for_nodes = node_routes(&parts, &joined, &mirrors, &health);
-        let gateway = gateway(&api, internal_port);
+        let own_broker = Arc::new(local_calls(for_nodes.clone(), stop_accepting.clone()));
+        let gateway = gateway(&api, internal_port).within_broker(api.config.settings.id, own_broker);
         let _ = api.metrics.gateway_memory.set(Box::new(gateway.memory_use()));
         parts.replicas.tasks.spawn(report_health(api.clone(), health.clone(), gateway.availability()));
         let for_clients = gateway.mount(client_routes(&parts, &api, &mirrors, &health));

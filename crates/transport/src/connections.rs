@@ -279,7 +279,7 @@ impl ConnectionInfo {
         &*self.listener == NODES_LISTENER
     }
 
-    /// Describes a connection to `listener` from this machine, for tests of services without a network.
+    /// Describes a connection to `listener` from this process, for calls of services without a network.
     pub fn by(listener: &str) -> Self {
         Self {
             listener: listener.into(),

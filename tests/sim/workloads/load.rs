@@ -116,14 +116,14 @@ impl Workloads {
         }
         if self.has(Workload::Grpc) {
             load.followers.push(follow(Reader::of_committed(numbers::GRPC_FOLLOWER), GRPC));
-            for (writer, has_ids) in numbers::GRPC.into_iter().zip([false, true]) {
+            for (writer, is_idempotent) in numbers::GRPC.into_iter().zip([false, true]) {
                 let publisher = Publisher {
                     net: self.world.env(CLIENT).net,
                     brokers: broker_addresses(),
                     history: history(),
                     writer,
                     topic: GRPC.into(),
-                    has_ids,
+                    is_idempotent,
                     rng: self.rng(&format!("publisher {writer}")),
                     patience: DELIVERY,
                     is_sticky: false,

@@ -7,11 +7,13 @@ use std::time::Duration;
 use highwater_client::Client;
 use highwater_testkit::History;
 use highwater_testkit::history::Event;
+use highwater_testkit::workloads::grpc_pipeline::GrpcPipeline;
 use highwater_testkit::workloads::members::all_have_left;
 use highwater_testkit::workloads::pipeline::{self, not_processed, record_offsets, run_pipeline};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::load::broker_addresses;
 use super::{Fallible, PATIENCE, TOPIC, boxed, connect};
 use crate::world::World;
 
@@ -37,8 +39,14 @@ pub fn copies_event() -> Event {
 }
 
 impl Pipelines {
-    /// Registers the hosts. If `works` is false, they do nothing.
-    pub fn start(sim: &mut turmoil::Sim<'_>, world: &World, history: &History, works: bool) -> Self {
+    /// Registers the hosts. If `works` is false, they do nothing. With `has_grpc_client`, the second one is a gRPC client.
+    pub fn start(
+        sim: &mut turmoil::Sim<'_>,
+        world: &World,
+        history: &History,
+        works: bool,
+        has_grpc_client: bool,
+    ) -> Self {
         let stop = watch::Sender::new(false);
         for (name, number) in world.swarm.pipelines().into_iter().zip(1..) {
             let stop = stop.clone();
@@ -55,6 +63,14 @@ impl Pipelines {
                         return Ok(());
                     }
                     let client = connect(&world, &host(number), PATIENCE).await.map_err(boxed)?;
+                    if has_grpc_client && number == 2 {
+                        let (net, brokers) = (world.env(&host(number)).net, broker_addresses());
+                        let pipeline =
+                            GrpcPipeline { net, brokers, history: &history, group: GROUP, from: TOPIC, to: OUT };
+                        if pipeline.run(stopping.clone()).await.is_ok() {
+                            return Ok(());
+                        }
+                    }
                     run_pipeline(&client, &history, number, GROUP, [TOPIC, OUT], stopping).await;
                     Ok(())
                 }

@@ -165,7 +165,7 @@ impl Workloads {
             history: history.clone(),
             writer,
             topic: LEDGER.into(),
-            has_ids: rng.chance(50),
+            is_idempotent: rng.chance(50),
             patience: DELIVERY,
             is_sticky: true,
             rng,

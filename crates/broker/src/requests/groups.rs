@@ -302,7 +302,7 @@ impl CoordinatorRequests {
         mut commit: CommitOffsets,
     ) -> Result<CommitResults, RequestError> {
         self.access().check_group(caller, Operation::Read, commit.group.as_str())?;
-        let rejected = self.take_rejected_offsets(caller, &mut commit.offsets);
+        let rejected = self.take_rejected_offsets(caller, &mut commit);
         let reset = self.possible_reset(caller, &commit, None)?;
         let group = commit.group.clone();
         let response = self.ask_as_member(caller, &group, commit.into_request(None)).await;
@@ -340,12 +340,13 @@ impl CoordinatorRequests {
     }
 
     /// Removes the offsets of topics that the caller may not read, and returns their errors.
-    fn take_rejected_offsets(&self, caller: &Caller, offsets: &mut Vec<OffsetCommit>) -> CommitResults {
+    fn take_rejected_offsets(&self, caller: &Caller, commit: &mut CommitOffsets) -> CommitResults {
         // A publisher stores its sequence number as an offset of the topic that it writes to.
-        let operation = if caller.relay == Some(Relay::Publisher) { Operation::Write } else { Operation::Read };
+        let is_sequence = caller.relay == Some(Relay::Publisher) && commit.group.as_str().starts_with(PUBLISHER_PREFIX);
+        let operation = if is_sequence { Operation::Write } else { Operation::Read };
         let mut permissions = self.access().topics(caller, operation);
         let mut rejected = Vec::new();
-        offsets.retain(|offset| match permissions.check(offset.partition.topic) {
+        commit.offsets.retain(|offset| match permissions.check(offset.partition.topic) {
             Ok(()) => true,
             Err(error) => {
                 rejected.push((offset.partition, Err(error)));
@@ -389,7 +390,7 @@ impl CoordinatorRequests {
     ) -> Result<CommitResults, RequestError> {
         self.check_transactional_id(caller, Operation::Write, &transactional_id)?;
         self.access().check_group(caller, Operation::Read, commit.group.as_str())?;
-        let rejected = self.take_rejected_offsets(caller, &mut commit.offsets);
+        let rejected = self.take_rejected_offsets(caller, &mut commit);
         let partition = self.partition_of_group(&commit.group).await?;
         let reset = self.possible_reset(caller, &commit, Some(&transactional_id))?;
         let request = commit.into_request(Some(OffsetsInTransaction { producer, connection }));

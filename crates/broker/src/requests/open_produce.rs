@@ -201,6 +201,7 @@ mod tests {
             append_time: None,
             log_start: Offset::ZERO,
             leader_epoch: LeaderEpoch::FIRST,
+            is_duplicate: false,
         }
     }
 

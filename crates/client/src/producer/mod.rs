@@ -9,6 +9,7 @@
 
 mod accumulator;
 mod batch;
+mod batch_writer;
 mod config;
 mod delivery;
 mod failure;
@@ -26,6 +27,7 @@ mod tasks;
 mod topic;
 mod transaction;
 
+pub use batch_writer::{BatchWriter, WrittenBatch};
 pub use config::{Acks, Partitioning, ProducerConfig};
 pub use delivery::Delivery;
 pub use partitioner::{Partitioner, Placement};
@@ -33,12 +35,13 @@ pub use record::{PartitionNumber, ProducerRecord, RecordMetadata, TopicRef};
 pub(crate) use transaction::is_fencing;
 pub use transaction::{Transaction, TransactionalConfig, TransactionalProducer};
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use highwater_proto::MESSAGE_SIZE_MAX;
-use highwater_types::{ErrorCode, PartitionId, TopicName};
+use highwater_types::{ErrorCode, PartitionId, TimestampMs, TopicName};
 use tokio::sync::TryAcquireError;
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -88,6 +91,9 @@ impl Drop for ProducerHandle {
 /// The longest time that [`Producer::close`] waits for the background tasks after the last record is settled.
 const TASKS_END_WAIT: Duration = Duration::from_secs(10);
 
+/// The bytes after which [`Producer::send_without_waiting`] lets other senders have the lock.
+const AT_ONCE_BYTES_MAX: usize = 4 << 20;
+
 impl Producer {
     pub(crate) fn new(client: Arc<ClientInner>, config: ProducerConfig) -> Result<Self, InvalidSetting> {
         config.check()?;
@@ -121,6 +127,37 @@ impl Producer {
             None => self.accept(record).await,
             Some(trace_parent) => Box::pin(self.accept_in_span(record, trace_parent)).await,
         }
+    }
+
+    /// Takes records from the front of `records` for as long as none has to wait, and returns what [`send`](Self::send)
+    /// would for each. Nothing is sent meanwhile, so they form as few batches as possible. It creates no spans.
+    #[doc(hidden)]
+    pub fn send_without_waiting(&self, records: &mut VecDeque<ProducerRecord>) -> Vec<Result<Delivery, ProduceError>> {
+        let shared = self.shared();
+        let env = &shared.client.env;
+        let now = TimestampMs::new(env.clock.now_ms());
+        let mut results = Vec::with_capacity(records.len());
+        let mut taken_bytes = 0;
+        let mut accumulator = shared.lock();
+        while taken_bytes < AT_ONCE_BYTES_MAX
+            && let Some(record) = records.pop_front_if(|record| self.try_reserve(record, record.bytes_max()).is_ok())
+        {
+            let (bytes, timestamp) = (record.bytes_max(), record.timestamp.unwrap_or(now));
+            taken_bytes += bytes;
+            match accumulator.append(record, bytes, timestamp, &shared.config, &*env.entropy) {
+                AppendResult::Accepted(delivery) => results.push(Ok(delivery)),
+                AppendResult::Rejected(error) => {
+                    shared.buffer.add_permits(bytes);
+                    results.push(Err(error));
+                }
+                AppendResult::NeedsMetadata(record) => {
+                    shared.buffer.add_permits(bytes);
+                    records.push_front(record);
+                    break;
+                }
+            }
+        }
+        results
     }
 
     /// Creates a span that lasts until the record is settled.

@@ -14,7 +14,7 @@
 //!    become part of the second transaction.
 
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -194,6 +194,17 @@ impl Transaction<'_> {
         self.core.may_be_known.store(true, Ordering::Relaxed);
         let sent = self.core.producer.send(record).await;
         if let Err(error) = &sent {
+            self.core.producer.shared().make_abort_only(error.code, &error.message);
+        }
+        sent
+    }
+
+    /// Sends records as part of the transaction, like [`Producer::send_without_waiting`].
+    #[doc(hidden)]
+    pub fn send_without_waiting(&self, records: &mut VecDeque<ProducerRecord>) -> Vec<Result<Delivery, ProduceError>> {
+        self.core.may_be_known.store(true, Ordering::Relaxed);
+        let sent = self.core.producer.send_without_waiting(records);
+        if let Some(error) = sent.iter().find_map(|sent| sent.as_ref().err()) {
             self.core.producer.shared().make_abort_only(error.code, &error.message);
         }
         sent

@@ -23,7 +23,7 @@ use crate::stalls::StallReporter;
 use crate::wire;
 
 /// A poll waits this long for records, before the end of the read is checked.
-const POLL_WAIT: Duration = Duration::from_millis(250);
+pub(crate) const POLL_WAIT: Duration = Duration::from_millis(250);
 
 /// A `Read` call that is under way.
 pub(crate) struct Reading {

@@ -8,6 +8,7 @@ use highwater_proto::{topic_id_bytes, v1};
 use prost::Message;
 
 use crate::error::invalid;
+use crate::token_checksum;
 
 /// Where a read continues.
 #[derive(Debug, PartialEq)]
@@ -41,7 +42,6 @@ impl ReadPosition {
         self.positions.insert(partition, position);
     }
 
-    /// Returns a token that ends with its CRC-32C. A truncated token would otherwise lose positions unnoticed.
     pub fn to_token(&self) -> Bytes {
         let token = Token {
             topic_id: topic_id_bytes(self.topic_id),
@@ -50,9 +50,7 @@ impl ReadPosition {
             leader_epochs: self.positions.values().map(|position| position.leader_epoch.get()).collect(),
             unresolved: self.unresolved.iter().map(|partition| partition.get()).collect(),
         };
-        let mut bytes = token.encode_to_vec();
-        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-        bytes.into()
+        token_checksum::encode(&token)
     }
 
     /// Returns `None` for an empty token.
@@ -62,9 +60,8 @@ impl ReadPosition {
     }
 
     fn decode(token: &[u8]) -> Option<Self> {
-        let (content, _) =
-            token.split_last_chunk().filter(|(content, crc)| crc32c::crc32c(content).to_le_bytes() == **crc)?;
-        let token = Token::decode(content).ok().filter(|token| token.offsets.iter().all(|offset| *offset >= 0))?;
+        let token =
+            token_checksum::decode::<Token>(token).filter(|token| token.offsets.iter().all(|offset| *offset >= 0))?;
         let position =
             |(offset, epoch)| Position { offset: Offset::new(offset), leader_epoch: LeaderEpoch::new(epoch) };
         let positions = token.offsets.into_iter().zip(token.leader_epochs).map(position);

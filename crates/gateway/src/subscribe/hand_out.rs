@@ -36,7 +36,13 @@ pub(super) async fn hand_out(state: Arc<GatewayState>, stream: Arc<SubscribedStr
         error = watch_client(&stream) => Err(error),
         error = poll_until_failure(&state, &stream, &mut consumer) => Err(error),
     };
-    stream.responses.end(ended);
+    // A transaction that has begun goes on, unless it has failed itself.
+    let is_transacting = stream.transactions.is_enabled() && stream.has_unfinished_commits();
+    let may_commit = is_transacting
+        && (!stream.commits_done.is_cancelled() || stream.failure().is_some_and(|error| error.outcome_unknown));
+    stream
+        .responses
+        .end(ended.map_err(|error| v1::Error { outcome_unknown: error.outcome_unknown || may_commit, ..error }));
     stream.closing.cancel();
     // The commits would fail once the member has left. After the timeout, the next owner reads their records again.
     let _ = timeout(COMMITS_WAIT, stream.commits_done.cancelled()).await;

@@ -1,9 +1,10 @@
 //! The call `Subscribe`: each stream is a member of a consumer group.
 //!
 //! One task polls the group's consumer and sends records to the client (`hand_out`). One checks that the client is
-//! alive and authorized. One reads the client's requests. One carries out commits and releases, in the client's order.
-//! Partitions are assigned and revoked within a poll. The tasks share the [`session`].
+//! alive and authorized. One reads the client's requests. One carries out its [`commits`], which may be
+//! [`transactions`]. Partitions are assigned and revoked within a poll. The tasks share the [`session`].
 
+mod commits;
 mod delivered;
 mod hand_out;
 mod owned;
@@ -11,6 +12,7 @@ mod requests;
 mod session;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 pub(crate) use requests::subscribe;
 
@@ -18,22 +20,21 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use highwater_client::{
-    Client, DeletedOffsets, ErrorCode, GroupCommitter, OffsetToCommit, PartitionId, RebalanceListener, TopicName,
-    async_trait,
+    Client, DeletedOffsets, ErrorCode, GroupCommitter, PartitionId, RebalanceListener, TopicName, async_trait,
 };
 use highwater_proto::v1;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use v1::AssignmentChangeKind as Kind;
 use v1::subscribe_response::Response;
 
 use crate::caller::Caller;
-use crate::error::IntoError as _;
 use crate::responses::Responses;
+use crate::subscribe::commits::CommitQueue;
 use crate::subscribe::session::SubscriberSession;
+use crate::subscribe::transactions::Transactions;
 
 /// The state that the tasks of one stream share.
 pub(crate) struct SubscribedStream {
@@ -43,6 +44,9 @@ pub(crate) struct SubscribedStream {
     group: String,
     session: Mutex<SubscriberSession>,
     committer: GroupCommitter,
+    /// It is locked before the session.
+    commits: watch::Sender<CommitQueue>,
+    transactions: Transactions,
     /// Held from the choice of a commit's offsets until its result.
     committing: tokio::sync::Mutex<()>,
     /// Notified when the client's credit grows, and when it commits or releases. Only the polling task waits for it.
@@ -56,7 +60,7 @@ pub(crate) struct SubscribedStream {
     /// The error that ended the stream; `None` if the client has ended it.
     failure: Mutex<Option<v1::Error>>,
     responses: Responses<v1::SubscribeResponse>,
-    resume_token: Bytes,
+    member_id: String,
     processing_timeout: Duration,
     reports_stalls: bool,
 }
@@ -87,7 +91,11 @@ impl SubscribedStream {
     }
 
     fn message(&self, response: Option<Response>) -> v1::SubscribeResponse {
-        v1::SubscribeResponse { response, resume_token: self.resume_token.clone(), deleted: Vec::new() }
+        let resume_token = match self.transactions.name() {
+            Some(name) => format!("{} {name}", self.member_id),
+            None => self.member_id.clone(),
+        };
+        v1::SubscribeResponse { response, resume_token: resume_token.into(), deleted: Vec::new() }
     }
 
     async fn send(&self, response: Response) {
@@ -123,24 +131,6 @@ impl SubscribedStream {
             self.processing_timeout
         );
         v1::Error::new(ErrorCode::RequestTimedOut, message)
-    }
-
-    /// Commits offsets that the session has returned. The caller holds `committing`.
-    async fn commit(&self, offsets: &[OffsetToCommit]) -> Result<(), v1::Error> {
-        self.committer.commit(offsets).await.map_err(|error| error.into_error())?;
-        self.lock().on_committed(offsets);
-        Ok(())
-    }
-
-    /// Repeats a commit that has failed, and commits positions that have passed only markers and aborted records.
-    async fn commit_due_offsets(&self) {
-        let _committing = self.committing.lock().await;
-        let offsets = self.lock().take_due();
-        if !offsets.is_empty()
-            && let Err(error) = self.commit(&offsets).await
-        {
-            tracing::debug!(group = self.group, error = error.message, "a commit for a gRPC client has failed");
-        }
     }
 }
 
@@ -180,8 +170,7 @@ impl RebalanceListener for AssignmentListener {
             };
             let told = stream.send(Response::Change(v1::AssignmentChange { awaits_release, ..change }));
             let _ = tokio::join!(biased; told, timeout(stream.processing_timeout, released));
-            stream.commit_due_offsets().await;
-            stream.lock().remove(partitions);
+            stream.give_up(partitions).await;
         };
         // A client that is gone is not told, and not waited for. Its partitions stay in the session, so that a commit
         // which still waits covers them.

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use highwater_client::{GroupConfig, OffsetReset, Subscription};
 use highwater_proto::{error_from_status, v1};
+use highwater_security::QuotaKey;
+use prost::Message as _;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 use v1::subscribe_request::Request;
@@ -15,11 +16,13 @@ use v1::subscribe_response::Response;
 
 use crate::caller::Caller;
 use crate::error::{invalid, status};
+use crate::request_budget::RequestShare;
 use crate::responses::Responses;
+use crate::server::REQUEST_BYTES_MAX;
 use crate::service::first_request;
 use crate::state::GatewayState;
-use crate::subscribe::hand_out::ATTEND_WAIT;
 use crate::subscribe::session::SubscriberSession;
+use crate::subscribe::transactions::Transactions;
 use crate::subscribe::{AssignmentListener, SubscribedStream, hand_out};
 use crate::{delivery_ids, read, wire};
 
@@ -28,8 +31,8 @@ const PROCESSING_TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 /// The group's coordinator waits this much longer for a poll than a client may take to release partitions. Then it
 /// removes the member.
 const POLL_SLACK: Duration = Duration::from_secs(30);
-/// Commits of one stream that may wait for their turn. Above this, no more requests are read from it.
-const COMMITS_MAX: usize = 64;
+/// A resume token has at most two member ids.
+const RESUME_TOKEN_BYTES_MAX: usize = 128;
 /// Results of commits that may wait behind deliveries, while the client is busy. Above this, further commits wait.
 const RESULTS_MAX: usize = 4096;
 
@@ -37,9 +40,10 @@ const RESULTS_MAX: usize = 4096;
 pub(crate) async fn subscribe(
     state: Arc<GatewayState>,
     caller: Caller,
-    mut requests: Streaming<v1::SubscribeRequest>,
+    call: tonic::Request<Streaming<v1::SubscribeRequest>>,
     responses: Responses<v1::SubscribeResponse>,
 ) {
+    let mut requests = Requests { share: RequestShare::new(call.extensions(), &caller), stream: call.into_inner() };
     let joined = tokio::select! {
         biased;
         () = responses.client_gone() => return,
@@ -49,16 +53,21 @@ pub(crate) async fn subscribe(
         Ok(joined) => joined,
         Err(status) => return responses.end_with(Err(status)),
     };
-    tokio::join!(hand_out::hand_out(state, Arc::clone(&stream), consumer), read_requests(stream, requests));
+    tokio::join!(
+        hand_out::hand_out(Arc::clone(&state), Arc::clone(&stream), consumer),
+        read_requests(&state, stream, requests)
+    );
 }
 
 async fn join(
-    state: &GatewayState,
+    state: &Arc<GatewayState>,
     caller: Caller,
-    requests: &mut Streaming<v1::SubscribeRequest>,
+    requests: &mut Requests,
     responses: &Responses<v1::SubscribeResponse>,
 ) -> Result<(Arc<SubscribedStream>, highwater_client::GroupConsumer), Status> {
-    let Some(Request::Join(join)) = first_request(requests).await?.and_then(|first| first.request) else {
+    let first = first_request(&mut requests.stream).await?.unwrap_or_default();
+    requests.check_size(state, &first).map_err(status)?;
+    let Some(Request::Join(join)) = first.request else {
         return Err(status(invalid("the first request of a subscribed stream must be a join")));
     };
     caller.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;
@@ -67,7 +76,10 @@ async fn join(
     let (config, subscription) = member_config(&join, state).map_err(status)?;
     let mut consumer = client.group_consumer(config).map_err(|error| status(invalid(error.to_string())))?;
     let member_id = consumer.group_metadata().member_id;
+    let (_, inherited) = parse_resume_token(&join.resume_token).map_err(status)?;
     let stream = Arc::new(SubscribedStream {
+        transactions: Transactions::new(Arc::clone(state), caller.clone(), inherited, &member_id),
+        commits: Default::default(),
         client,
         caller,
         group: join.group_id,
@@ -80,7 +92,7 @@ async fn join(
         commits_done: Default::default(),
         failure: Mutex::new(None),
         responses: responses.clone(),
-        resume_token: member_id.into(),
+        member_id,
         processing_timeout: processing_timeout(join.processing_timeout_ms),
         reports_stalls: join.report_stalls,
     });
@@ -104,8 +116,7 @@ fn member_config(join: &v1::SubscribeJoin, state: &GatewayState) -> Result<(Grou
     };
     let mut consumer = read::consumer_config(&state.limits);
     consumer.isolation = wire::parse_isolation(join.isolation_level)?;
-    let former_member = str::from_utf8(&join.resume_token);
-    let former_member = former_member.map_err(|_| invalid("resume_token is not one that Subscribe has returned"))?;
+    let (former_member, _) = parse_resume_token(&join.resume_token)?;
     let config = GroupConfig::new(&join.group_id)
         .instance_id(Some(join.instance_id.clone()).filter(|id| !id.is_empty()))
         .replaces_member(Some(former_member.to_owned()).filter(|id| !id.is_empty()))
@@ -122,20 +133,20 @@ fn member_config(join: &v1::SubscribeJoin, state: &GatewayState) -> Result<(Grou
     Ok((config, subscription))
 }
 
-/// A request that waits for the commits before it. A release that overtook them would let the partition move without
-/// their offsets.
-enum OrderedRequest {
-    Commit(v1::SubscribeCommit),
-    Release(v1::SubscribeRelease),
+/// Returns the former member in a resume token, and the name of its transactions if it had any.
+fn parse_resume_token(token: &[u8]) -> Result<(&str, Option<&str>), v1::Error> {
+    let is_valid = |token: &&str| token.len() <= RESUME_TOKEN_BYTES_MAX && !token.contains('/');
+    let token = str::from_utf8(token).ok().filter(is_valid);
+    let token = token.ok_or_else(|| invalid("resume_token is not one that Subscribe has returned"))?;
+    Ok(token.split_once(' ').map_or((token, None), |(member, name)| (member, Some(name))))
 }
 
 /// Reads requests until the client sends no more. Then waits for the commits that it has asked for, and lets the
 /// member leave.
-async fn read_requests(stream: Arc<SubscribedStream>, mut requests: Streaming<v1::SubscribeRequest>) {
-    let (commits, to_commit) = mpsc::channel(COMMITS_MAX);
+async fn read_requests(state: &GatewayState, stream: Arc<SubscribedStream>, mut requests: Requests) {
     let (results, mut to_send) = mpsc::channel(RESULTS_MAX);
     let committing = async {
-        commit_in_order(&stream, to_commit, results).await;
+        stream.commit_in_order(results).await;
         stream.commits_done.cancel();
         stream.closing.cancel();
     };
@@ -146,84 +157,64 @@ async fn read_requests(stream: Arc<SubscribedStream>, mut requests: Streaming<v1
         }
     };
     let taking = async {
-        // Dropping this sender at the end lets the committing task end too.
-        let commits = commits;
-        loop {
-            let request = tokio::select! {
-                biased;
-                () = stream.closing.cancelled() => return,
-                request = requests.message() => request,
-            };
-            let request = match request {
-                Ok(Some(request)) => request,
-                Ok(None) => return,
-                // If the connection broke, nobody receives this error. If a request could not be decoded, the client
-                // does.
-                Err(status) => return stream.fail(error_from_status(&status)),
-            };
-            if let Err(error) = handle(&stream, request, &commits).await {
-                stream.fail(error);
-                return;
-            }
-        }
+        let taken = tokio::select! {
+            biased;
+            () = stream.closing.cancelled() => Ok(()),
+            taken = take_requests(state, &stream, &mut requests) => taken,
+        };
+        // If the connection broke, nobody receives the error. If a request was invalid, the client does.
+        taken.unwrap_or_else(|error| stream.fail(error));
+        stream.close_commits();
     };
     tokio::join!(taking, committing, responding);
 }
 
-async fn handle(
+async fn take_requests(
+    state: &GatewayState,
     stream: &SubscribedStream,
-    request: v1::SubscribeRequest,
-    commits: &mpsc::Sender<OrderedRequest>,
+    requests: &mut Requests,
 ) -> Result<(), v1::Error> {
-    *stream.waited.lock() = Duration::ZERO;
-    match request.request {
-        Some(Request::Credit(credit)) => {
-            stream.lock().grant(credit.records)?;
-            stream.client_progress.notify_one();
+    while let Some(request) = requests.stream.message().await.map_err(|status| error_from_status(&status))? {
+        *stream.waited.lock() = Duration::ZERO;
+        requests.check_size(state, &request)?;
+        match request.request {
+            Some(Request::Credit(credit)) => stream.lock().grant(credit.records)?,
+            Some(Request::Commit(commit)) => stream.queue_commit(&commit),
+            Some(Request::Transaction(transaction)) => {
+                let charge = state.requests.charge_transaction(&mut requests.share, &transaction)?;
+                stream.caller.wait_and_charge(QuotaKey::ProducerByteRate, &transaction).await;
+                stream.queue_transaction(transaction, charge)?;
+            }
+            Some(Request::Release(release)) => stream.lock().release(release.change_id)?,
+            Some(Request::Join(_)) => return Err(invalid("this stream has already joined; open another one")),
+            None => return Err(invalid("the request is empty, or comes from a newer version of the API")),
         }
-        // Sending can't fail, because the receiver lives as long as this task.
-        Some(Request::Commit(commit)) => _ = commits.send(OrderedRequest::Commit(commit)).await,
-        Some(Request::Release(release)) => _ = commits.send(OrderedRequest::Release(release)).await,
-        Some(Request::Join(_)) => return Err(invalid("this stream has already joined; open another one")),
-        None => return Err(invalid("the request is empty, or comes from a newer version of the API")),
+        stream.client_progress.notify_one();
+        stream.wait_for_commit_room().await;
     }
     Ok(())
 }
 
-async fn commit_in_order(
-    stream: &SubscribedStream,
-    mut commits: mpsc::Receiver<OrderedRequest>,
-    results: mpsc::Sender<v1::SubscribeCommitResult>,
-) {
-    loop {
-        let Ok(request) = timeout(ATTEND_WAIT, commits.recv()).await else {
-            if stream.lock().has_due_offsets() {
-                stream.closing.run_until_cancelled(stream.commit_due_offsets()).await;
-            }
-            continue;
-        };
-        let Some(request) = request else { return };
-        match request {
-            OrderedRequest::Commit(request) => {
-                let error = commit(stream, &request).await.err();
-                // The receiver lives as long as this sender.
-                let _ = results.send(v1::SubscribeCommitResult { commit_id: request.commit_id, error }).await;
-            }
-            OrderedRequest::Release(release) => match stream.lock().release(release.change_id) {
-                Ok(()) => stream.client_progress.notify_one(),
-                Err(error) => stream.fail(error),
-            },
-        }
-    }
+/// The requests of a stream, with the memory that their decoder keeps.
+struct Requests {
+    stream: Streaming<v1::SubscribeRequest>,
+    share: RequestShare,
 }
 
-/// Carries out a commit. It also covers the offsets of a failed commit before it.
-async fn commit(stream: &SubscribedStream, request: &v1::SubscribeCommit) -> Result<(), v1::Error> {
-    let _committing = stream.committing.lock().await;
-    stream.check_permissions(request.offsets.iter().map(|offset| offset.topic.as_str()))?;
-    let image = stream.client.metadata();
-    let commit = stream.lock().begin_commit(request, |name| image.topic(name).map(|topic| topic.id))?;
-    stream.client_progress.notify_one();
-    stream.commit(&commit.offsets).await?;
-    commit.shortfall.map_or(Ok(()), Err)
+impl Requests {
+    /// Fails if a request that publishes nothing is too large. Charges for the decoder's buffer.
+    fn check_size(&mut self, state: &GatewayState, request: &v1::SubscribeRequest) -> Result<(), v1::Error> {
+        let bytes = match &request.request {
+            Some(Request::Transaction(transaction)) => {
+                transaction.commit.as_ref().map_or(0, |commit| commit.encoded_len())
+            }
+            _ => request.encoded_len(),
+        };
+        if bytes > REQUEST_BYTES_MAX {
+            return Err(invalid(format!(
+                "the request has {bytes} bytes besides records; the limit is {REQUEST_BYTES_MAX}"
+            )));
+        }
+        state.requests.cover_decoder(&mut self.share)
+    }
 }

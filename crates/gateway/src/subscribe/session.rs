@@ -28,13 +28,18 @@ type TopicPosition = (TopicId, Position);
 
 /// The number of deliveries that are remembered one by one. Older ones are remembered as one.
 const DELIVERIES_MAX: u64 = 10_000;
-/// The most records that are delivered and not committed, if the client states no credit.
-const UNCOMMITTED_MAX: u64 = 100;
+/// The most records in a delivery, if the client states no credit.
+const DELIVERY_RECORDS_MAX: u64 = 100;
+/// Such a client may have one more uncommitted delivery for each so many prompt commits in a row, up to a maximum.
+const PROMPT_COMMITS_PER_DELIVERY: u64 = 4;
+const DELIVERIES_AHEAD_MAX: u64 = 20;
 
 #[derive(Default)]
 pub(crate) struct SubscriberSession {
     /// `None` if the client states no credit.
     credit: Option<u64>,
+    /// The number of commits in a row that have promptly followed the one before.
+    prompt_commits: u64,
     /// The number before that of the first delivery.
     base: u64,
     last_delivery: u64,
@@ -71,7 +76,15 @@ impl SubscriberSession {
     /// Returns how many records may be sent now.
     pub fn credit(&self) -> u64 {
         let uncommitted = || self.owned.values().flat_map(|owned| &owned.runs).map(|run| run.records).sum();
-        self.credit.unwrap_or_else(|| UNCOMMITTED_MAX.saturating_sub(uncommitted()))
+        let ahead = (1 + self.prompt_commits / PROMPT_COMMITS_PER_DELIVERY).min(DELIVERIES_AHEAD_MAX);
+        let room = || (ahead * DELIVERY_RECORDS_MAX).saturating_sub(uncommitted());
+        self.credit.unwrap_or_else(|| room().min(DELIVERY_RECORDS_MAX))
+    }
+
+    /// Notes whether a commit has promptly followed the one before. A fast client then need not wait for a round trip
+    /// after each delivery, while a slow one has few records that hold up a rebalance.
+    pub fn note_pace(&mut self, is_prompt: bool) {
+        self.prompt_commits = if is_prompt { self.prompt_commits + 1 } else { 0 };
     }
 
     /// Returns whether the client has to commit or to give credit.
@@ -156,6 +169,33 @@ impl SubscriberSession {
         offsets.extend(self.take_due());
         let message = "this member has lost the partitions of some of these records; the next owner gets them again";
         Ok(Commit { offsets, shortfall: is_abandoned.then(|| v1::Error::new(ErrorCode::UnknownMemberId, message)) })
+    }
+
+    /// Fails unless the member has had the partitions of a commit's records ever since their delivery. Another member
+    /// may otherwise have stored their output.
+    pub fn check_transaction(&self, request: &v1::SubscribeCommit) -> Result<(), v1::Error> {
+        self.check_membership()?;
+        if self.abandoned.first().is_some_and(|first| *first <= request.up_to_delivery) {
+            return Err(lost_partitions());
+        }
+        for named in &request.offsets {
+            let topic = TopicName::new(&named.topic).map_err(|error| invalid(error.to_string()))?;
+            let key = (topic, PartitionId::new(named.partition));
+            let undelivered = || {
+                let at = format!("offset {} of {}-{}", named.offset.saturating_sub(1), key.0, key.1);
+                invalid(format!("a transaction can't commit {at}, which this stream has not delivered"))
+            };
+            let delivered = self.delivered.get(&key).ok_or_else(undelivered)?;
+            let topic_id = wire::parse_topic_id(&named.topic_id)?.unwrap_or(delivered.topic_id);
+            let owned = self.owned.get(&key).filter(|owned| owned.topic_id == topic_id);
+            // A client that has released the revocation has dropped the records from before it.
+            let owned =
+                owned.filter(|_| delivered.interrupted_by <= self.released_change).ok_or_else(lost_partitions)?;
+            if named.offset > owned.position.offset.get() {
+                return Err(undelivered());
+            }
+        }
+        Ok(())
     }
 
     pub fn has_due_offsets(&self) -> bool {
@@ -262,9 +302,7 @@ impl SubscriberSession {
     /// Fails once the member has lost partitions. It must not join again by itself: its client may have replaced it,
     /// and it would take partitions that nobody reads.
     pub fn check_membership(&self) -> Result<(), v1::Error> {
-        let message = "this member has lost its partitions, because its session has timed out or it was replaced";
-        let lost = || v1::Error::new(ErrorCode::Unavailable, format!("{message}; subscribe again"));
-        if self.has_lost_partitions { Err(v1::Error { outcome_unknown: false, ..lost() }) } else { Ok(()) }
+        if self.has_lost_partitions { Err(lost_partitions()) } else { Ok(()) }
     }
 
     /// Forgets the partitions that the last change has taken away.
@@ -279,6 +317,12 @@ impl SubscriberSession {
             self.abandoned.pop_first();
         }
     }
+}
+
+/// Returns the error that ends the stream of a member whose partitions may have another owner.
+pub(super) fn lost_partitions() -> v1::Error {
+    let message = "this member has lost its partitions, because it has timed out or was replaced; subscribe again";
+    v1::Error { outcome_unknown: false, ..v1::Error::new(ErrorCode::Unavailable, message) }
 }
 
 fn to_commit(

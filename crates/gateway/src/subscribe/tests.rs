@@ -245,3 +245,40 @@ fn a_named_offset_goes_to_a_recreated_topic_only_if_it_was_read_there() {
     session.release(change).unwrap();
     assert_eq!(topic_of(session, 10, None), Ok(SUCCESSOR));
 }
+
+#[test]
+fn only_a_client_that_commits_promptly_gets_several_deliveries_ahead() {
+    let mut session = SubscriberSession::new(None, 0);
+    deliver(&mut session, records(0, 0..100));
+    assert_eq!(session.credit(), 0);
+    (0..1000).for_each(|_| session.note_pace(true));
+    let mut delivered = 100;
+    while let credit @ 1.. = session.credit() {
+        assert_eq!(credit, 100);
+        deliver(&mut session, records(0, delivered..delivered + 100));
+        delivered += 100;
+    }
+    assert_eq!(delivered, 2000);
+    commit(&mut session, 5);
+    session.note_pace(false);
+    assert_eq!(session.credit(), 0);
+}
+
+#[test]
+fn a_transaction_is_rejected_if_another_member_may_have_had_its_records() {
+    let check = |session: &SubscriberSession, request| session.check_transaction(&request).map_err(|e| e.error_code());
+    let mut session = SubscriberSession::new(None, 0);
+    deliver(&mut session, records(0, 0..10));
+    assert_eq!((check(&session, by_offset(0, 10)), check(&session, up_to(1))), (Ok(()), Ok(())));
+    assert_eq!(check(&session, by_offset(1, 0)), Err(ErrorCode::InvalidRequest));
+    // The revocation times out. Another member processes the offsets 0 to 4, and the partition comes back.
+    let revocation = session.next_change();
+    session.remove(&[partition_key(0)]);
+    assert_eq!(check(&session, by_offset(0, 10)), Err(ErrorCode::Unavailable));
+    deliver(&mut session, records(0, 5..20));
+    for request in [by_offset(0, 10), up_to(1), up_to(2)] {
+        assert_eq!(check(&session, request), Err(ErrorCode::Unavailable));
+    }
+    session.release(revocation).unwrap();
+    assert_eq!(check(&session, by_offset(0, 10)), Ok(()));
+}

@@ -239,15 +239,19 @@ impl ProduceSession {
             leader_epoch: LeaderEpoch::NONE.get(),
             error: None,
             fault: None,
+            is_duplicate: false,
         };
         match result {
-            Ok(Produced { base_offset, append_time, log_start, leader_epoch }) => v1::ProducePartitionResult {
-                base_offset: Offset::get(base_offset),
-                log_append_time_ms: append_time.unwrap_or(TimestampMs::NONE).get(),
-                log_start_offset: log_start.get(),
-                leader_epoch: leader_epoch.get(),
-                ..without_result
-            },
+            Ok(Produced { base_offset, append_time, log_start, leader_epoch, is_duplicate }) => {
+                v1::ProducePartitionResult {
+                    is_duplicate,
+                    base_offset: Offset::get(base_offset),
+                    log_append_time_ms: append_time.unwrap_or(TimestampMs::NONE).get(),
+                    log_start_offset: log_start.get(),
+                    leader_epoch: leader_epoch.get(),
+                    ..without_result
+                }
+            }
             Err(error) => {
                 self.data.metrics.rejected(Api::Produce, error.code());
                 let fault = batch_fault(&error);

@@ -452,6 +452,9 @@ pub struct ProducePartitionResult {
     /// batches again without that one.
     #[prost(message, optional, tag = "8")]
     pub fault: ::core::option::Option<BatchFault>,
+    /// Whether the log had all these batches already, so that nothing was written now.
+    #[prost(bool, tag = "9")]
+    pub is_duplicate: bool,
 }
 /// The batch because of which an append was rejected.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10113,11 +10116,11 @@ pub struct PublishRequest {
     /// A number that the response repeats. Used with PublishStream.
     #[prost(uint64, tag = "4")]
     pub correlation_id: u64,
-    /// Turns on publishing without duplicates: a name that the publisher chooses and keeps over restarts and
+    /// Makes the request a transaction of a named publisher: a name that the publisher chooses and keeps over restarts and
     /// brokers (1 to 200 characters of a-z, A-Z, 0-9, '.', '_', '-'). The broker then stores a request's records
     /// together with its `sequence`, or stores nothing. If the same request comes again, through any broker, it
     /// is confirmed again and stored only once. Needs ACKS_ALL. If two users choose the same name, their publishers are
-    /// different ones. Absent: repeated requests are stored again.
+    /// different ones.
     #[prost(string, tag = "5")]
     pub publisher_id: ::prost::alloc::string::String,
     /// Numbers the publisher's requests to this topic one by one. Used with `publisher_id`. The first request can
@@ -10129,6 +10132,15 @@ pub struct PublishRequest {
     /// again through another broker. Whether 2 was stored the first time or not, it is in the topic once.
     #[prost(uint64, tag = "6")]
     pub sequence: u64,
+    /// Stores each record once, however often the request is sent and through whichever broker, without a transaction.
+    /// The first token comes from GetPublishToken, and each response has the one for the next request. A token is for one
+    /// request: send that again unchanged, or get a new token. Needs ACKS_ALL, and no `publisher_id`. Without either of
+    /// the two, a repeated request is stored again.
+    ///
+    /// If the topic does not allow one of the records, the request is rejected as a whole. UNKNOWN_TOPIC_ID: the token is
+    /// for a topic that was deleted. OUT_OF_ORDER_SEQUENCE: the token was used for another request.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub publish_token: ::prost::bytes::Bytes,
 }
 /// A record to store.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10163,9 +10175,12 @@ pub struct PublishResponse {
     /// rejected. Used with PublishStream.
     #[prost(message, optional, tag = "3")]
     pub error: ::core::option::Option<Error>,
-    /// Whether these records were stored under this `sequence` before, so that nothing was stored now.
+    /// Whether these records were stored under this `sequence` or token before, so that nothing was stored now.
     #[prost(bool, tag = "4")]
     pub is_duplicate: bool,
+    /// The token for the next request, if this one had a `publish_token` and has succeeded.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub publish_token: ::prost::bytes::Bytes,
 }
 /// Where one record was stored, or why it was not.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10186,6 +10201,21 @@ pub struct PublishResult {
     /// the partition is not remembered. Never set together with `offset`.
     #[prost(bool, tag = "5")]
     pub partition_unknown: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPublishTokenRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Optional: a token that no request has used. A token fixes the number of partitions, so exchange one that has waited
+    /// for long.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub unused_token: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPublishTokenResponse {
+    /// It is opaque, and valid at any broker.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub publish_token: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetPublisherRequest {
@@ -10331,7 +10361,7 @@ pub struct ReadRecord {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SubscribeRequest {
-    #[prost(oneof = "subscribe_request::Request", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "subscribe_request::Request", tags = "1, 2, 3, 4, 5")]
     pub request: ::core::option::Option<subscribe_request::Request>,
 }
 /// Nested message and enum types in `SubscribeRequest`.
@@ -10346,6 +10376,8 @@ pub mod subscribe_request {
         Commit(super::SubscribeCommit),
         #[prost(message, tag = "4")]
         Release(super::SubscribeRelease),
+        #[prost(message, tag = "5")]
+        Transaction(super::SubscribeTransaction),
     }
 }
 /// The first request of a Subscribe stream, which names the group and its topics.
@@ -10406,6 +10438,27 @@ pub struct SubscribeCommit {
     /// Offsets to commit, in addition to `up_to_delivery` or instead of it.
     #[prost(message, repeated, tag = "3")]
     pub offsets: ::prost::alloc::vec::Vec<SubscribeOffset>,
+}
+/// Stores records and commits offsets: both take effect, or neither. So each delivered record leads to its output
+/// exactly once. Success gets a SubscribeCommitResult. If the transaction fails, or the member has lost one of the
+/// partitions, the stream ends with the error. Do not send the request again: the next stream delivers the records whose
+/// output is not stored. Needs Write on the topics.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SubscribeTransaction {
+    /// The records that were processed. It can name only records that this stream has delivered.
+    #[prost(message, optional, tag = "1")]
+    pub commit: ::core::option::Option<SubscribeCommit>,
+    /// Their output. May be empty.
+    #[prost(message, repeated, tag = "2")]
+    pub publish: ::prost::alloc::vec::Vec<TopicRecords>,
+}
+/// Records for one topic.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicRecords {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<PublishRecord>,
 }
 /// The new offset of the group in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10890,6 +10943,31 @@ pub mod records_client {
                 .insert(GrpcMethod::new("highwater.v1.Records", "PublishStream"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Returns a `publish_token` for a publish request. Stores nothing in the cluster. Needs Write on the topic.
+        pub async fn get_publish_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetPublishTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetPublishTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/highwater.v1.Records/GetPublishToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("highwater.v1.Records", "GetPublishToken"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
         /// Returns the last `sequence` that is stored for a publisher. Aborts a request of that publisher that is in progress.
         /// Needs Write on the topic.
         pub async fn get_publisher(
@@ -11041,6 +11119,14 @@ pub mod records_server {
             request: tonic::Request<tonic::Streaming<super::PublishRequest>>,
         ) -> std::result::Result<
             tonic::Response<Self::PublishStreamStream>,
+            tonic::Status,
+        >;
+        /// Returns a `publish_token` for a publish request. Stores nothing in the cluster. Needs Write on the topic.
+        async fn get_publish_token(
+            &self,
+            request: tonic::Request<super::GetPublishTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetPublishTokenResponse>,
             tonic::Status,
         >;
         /// Returns the last `sequence` that is stored for a publisher. Aborts a request of that publisher that is in progress.
@@ -11267,6 +11353,51 @@ pub mod records_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/highwater.v1.Records/GetPublishToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetPublishTokenSvc<T: Records>(pub Arc<T>);
+                    impl<
+                        T: Records,
+                    > tonic::server::UnaryService<super::GetPublishTokenRequest>
+                    for GetPublishTokenSvc<T> {
+                        type Response = super::GetPublishTokenResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetPublishTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Records>::get_publish_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetPublishTokenSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::AnyMethod::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

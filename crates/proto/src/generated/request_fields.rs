@@ -226,6 +226,9 @@ impl RequestMessage for v1::GetGroupRequest {
 impl RequestMessage for v1::GetMetadataRequest {
     const FIELDS: Fields = &[(1, List(&String))];
 }
+impl RequestMessage for v1::GetPublishTokenRequest {
+    const FIELDS: Fields = &[(1, String)];
+}
 impl RequestMessage for v1::GetPublisherRequest {
     const FIELDS: Fields = &[(1, String), (2, String)];
 }
@@ -326,7 +329,7 @@ impl RequestMessage for v1::ShareRequest {
     const FIELDS: Fields = &[(2, Message(&[(1, String), (2, String)])), (3, List(&Message(&[(3, List(&Message(&[(6, String)])))]))), (4, Message(&[(1, List(&Message(&[(3, Numbers)])))]))];
 }
 impl RequestMessage for v1::SubscribeRequest {
-    const FIELDS: Fields = &[(1, Message(&[(1, String), (2, List(&String)), (3, String), (4, String), (7, String)])), (2, Message(&[])), (3, Message(&[(3, List(&Message(&[(1, String), (4, String)])))])), (4, Message(&[]))];
+    const FIELDS: Fields = &[(1, Message(&[(1, String), (2, List(&String)), (3, String), (4, String), (7, String)])), (2, Message(&[])), (3, Message(&[(3, List(&Message(&[(1, String), (4, String)])))])), (4, Message(&[])), (5, Message(&[(1, Message(&[(3, List(&Message(&[(1, String), (4, String)])))])), (2, List(&Message(&[(1, String), (2, List(&Message(&[(3, List(&Message(&[(1, String)])))])))])))]))];
 }
 impl RequestMessage for v1::TakeOverRequest {
     const FIELDS: Fields = &[(1, String), (2, String)];

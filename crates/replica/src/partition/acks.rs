@@ -40,6 +40,8 @@ pub struct Produced {
     pub append_time: Option<TimestampMs>,
     pub log_start: Offset,
     pub leader_epoch: LeaderEpoch,
+    /// The log had all batches already.
+    pub is_duplicate: bool,
 }
 
 pub type ProduceResult = Result<Produced, PartitionError>;

@@ -276,7 +276,7 @@ impl LockedState {
                 let base_offset =
                     if mutation::is_on(Mutation::DuplicateGetsNewOffset) { log.end_offset() } else { stored.base };
                 let append_time = stored.append_time;
-                let produced = Produced { base_offset, append_time, log_start, leader_epoch };
+                let produced = Produced { base_offset, append_time, log_start, leader_epoch, is_duplicate: true };
                 return Ok(self.acknowledge_or_wait(to_append, stored.end, produced));
             }
             AppendPlan::Append { from, stored } => {
@@ -307,7 +307,8 @@ impl LockedState {
             // so the response has none.
             Some(_) => Offset::new(-1),
         };
-        let produced = Produced { base_offset, append_time: appended.append_time, log_start, leader_epoch };
+        let produced =
+            Produced { base_offset, append_time: appended.append_time, log_start, leader_epoch, is_duplicate: false };
         Ok(self.acknowledge_or_wait(to_append, appended.end_offset, produced))
     }
 

@@ -143,6 +143,7 @@ impl LockedState {
             append_time: None,
             log_start: log.start_offset(),
             leader_epoch: leader.leader_epoch(),
+            is_duplicate: appended.is_none(),
         };
         // If the marker was there before, its offset is not known. It is committed at the latest when the whole log
         // is.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::stream;
 use highwater_env::{Net, channel};
 use highwater_proto::error_from_status;
@@ -22,7 +23,7 @@ const RECORDS: u64 = 3;
 const PARTITION: u32 = 1;
 /// The chance that a call has a short deadline.
 const CANCEL_PERCENT: u64 = 10;
-/// The chance that a publisher with an id is replaced by a new one after a round of requests.
+/// The chance that an idempotent publisher is replaced by a new one after a round of requests.
 const REPLACE_PERCENT: u64 = 30;
 
 /// A gRPC client that publishes to a topic.
@@ -31,11 +32,12 @@ pub struct Publisher {
     /// Host and port of some brokers.
     pub brokers: Vec<(String, u16)>,
     pub history: History,
-    /// The number of the first writer. A publisher with ids also uses as many after it as it needs.
+    /// The number of the first writer. An idempotent publisher also uses as many after it as it needs.
     pub writer: u32,
     pub topic: Arc<str>,
-    /// With publisher ids, requests are stored once, however often they are sent. Several are then in flight.
-    pub has_ids: bool,
+    /// True: requests are stored once, however often they are sent. Writers with an odd number then use publish tokens.
+    /// The others have a publisher id, and several requests in flight.
+    pub is_idempotent: bool,
     /// A request is sent again for this long, through other brokers, before the publisher gives it up.
     pub patience: Duration,
     /// True: the publisher uses the first of `brokers` until a call fails there, and then the next one. Its own
@@ -51,14 +53,19 @@ impl Publisher {
     /// Publishes a round of requests after each interval, until told to stop.
     pub async fn publish(mut self, every: Duration, mut stopping: watch::Receiver<bool>) {
         let mut next = 1;
+        let mut token = Bytes::new();
         while sleep_unless_stopped(&mut stopping, every).await {
+            if self.is_idempotent && !self.has_id() && token.is_empty() {
+                let Some(first) = self.get_token().await else { continue };
+                token = first;
+            }
             if next == 1 {
                 self.history.record(Event::Writer {
                     writer: self.writer,
                     acks: AckedBy::All,
-                    idempotent: self.has_ids,
+                    idempotent: self.is_idempotent,
                 });
-                if self.has_ids {
+                if self.has_id() {
                     let group = format!("{PUBLISHER_PREFIX}{}", self.publisher_id());
                     let transactional_id = format!("{group}/{}", self.topic).into();
                     self.history.record(Event::Publisher {
@@ -68,26 +75,47 @@ impl Publisher {
                     });
                 }
             }
-            let count = if self.has_ids { self.rng.pick(&[1, 1, 3, 5]) } else { 1 };
-            let requests = (next..next + count).map(|number| (number, self.request(number))).collect();
+            let count = if self.has_id() { self.rng.pick(&[1, 1, 3, 5]) } else { 1 };
+            let requests = (next..next + count).map(|number| (number, self.request(number, token.clone()))).collect();
             next += count;
-            let is_settled = self.send_until_response(requests).await;
-            // After a request that was given up, the next one can't be given a sequence number.
-            if self.has_ids && (!is_settled || self.rng.chance(REPLACE_PERCENT)) {
+            let next_token = self.send_until_response(requests).await;
+            // After a request that was given up, the next one has neither a sequence number nor a token.
+            let is_replaced = self.is_idempotent && (next_token.is_none() || self.rng.chance(REPLACE_PERCENT));
+            token = next_token.filter(|_| !is_replaced).unwrap_or_default();
+            if is_replaced {
                 (self.writer, next) = (self.writer + 1, 1);
             }
         }
     }
 
+    fn has_id(&self) -> bool {
+        self.is_idempotent && self.writer.is_multiple_of(2)
+    }
+
+    fn next_broker(&self) -> (String, u16) {
+        if self.is_sticky { self.brokers[0].clone() } else { self.rng.pick(&self.brokers) }
+    }
+
+    async fn get_token(&mut self) -> Option<Bytes> {
+        let (host, port) = self.next_broker();
+        let request = v1::GetPublishTokenRequest { topic: self.topic.to_string(), ..Default::default() };
+        let mut client = RecordsClient::new(channel(&self.net, &host, port));
+        let response = timeout(RESPONSE_MAX, client.get_publish_token(request)).await.ok()?;
+        if self.is_sticky && response.is_err() {
+            self.brokers.rotate_left(1);
+        }
+        Some(response.ok()?.into_inner().publish_token)
+    }
+
     fn publisher_id(&self) -> String {
-        if self.has_ids { format!("press-{}", self.writer) } else { String::new() }
+        if self.has_id() { format!("press-{}", self.writer) } else { String::new() }
     }
 
     fn ids(&self, request: u64) -> impl Iterator<Item = RecordId> {
         (0..RECORDS).map(move |index| RecordId { writer: self.writer, number: request * RECORDS + index })
     }
 
-    fn request(&self, number: u64) -> v1::PublishRequest {
+    fn request(&self, number: u64, publish_token: Bytes) -> v1::PublishRequest {
         let records = self.ids(number).map(|id| {
             let value = payload(id, 40);
             self.history.record(Event::sent(id, &self.topic, checksum(None, Some(&value))));
@@ -99,19 +127,21 @@ impl Publisher {
             acks: v1::Acks::All.into(),
             correlation_id: number,
             publisher_id: self.publisher_id(),
-            sequence: if self.has_ids { number } else { 0 },
+            sequence: if self.has_id() { number } else { 0 },
+            publish_token,
         }
     }
 
-    /// Sends the requests to one broker after the other. Returns whether all of them have got results.
-    async fn send_until_response(&mut self, mut pending: Pending) -> bool {
+    /// Sends the requests to one broker after the other. If all of them get results, returns the next publish token,
+    /// which may be empty.
+    async fn send_until_response(&mut self, mut pending: Pending) -> Option<Bytes> {
         let until = Instant::now() + self.patience;
         let mut is_unknown = false;
         let why = loop {
-            let (host, port) = if self.is_sticky { self.brokers[0].clone() } else { self.rng.pick(&self.brokers) };
+            let (host, port) = self.next_broker();
             let call = timeout(RESPONSE_MAX, self.call(&host, port, &mut pending));
             let error = match maybe_cancel(&self.rng, CANCEL_PERCENT, call).await {
-                Some(Ok(Ok(()))) => return true,
+                Some(Ok(Ok(next_token))) => return Some(next_token),
                 Some(Ok(Err(error))) => Some(error),
                 Some(Err(_)) | None => None,
             };
@@ -120,8 +150,8 @@ impl Publisher {
             }
             is_unknown |= error.as_ref().is_none_or(|error| error.outcome_unknown);
             let is_final = error.as_ref().is_some_and(|error| error.code() == v1::ErrorCode::OutOfOrderSequence);
-            // Without a publisher id, a request that may be stored would be stored twice.
-            if is_final || (!self.has_ids && is_unknown) || Instant::now() >= until {
+            // Without a token or an id, a request that may be stored would be stored twice.
+            if is_final || (!self.is_idempotent && is_unknown) || Instant::now() >= until {
                 break format!(
                     "{host}: {}",
                     error.map_or_else(|| "no response in time".to_owned(), |error| error.message)
@@ -133,18 +163,18 @@ impl Publisher {
             let why = why.clone();
             self.history.record(if is_unknown { Event::Unknown { id, why } } else { Event::Rejected { id, why } });
         }
-        false
+        None
     }
 
     /// Sends one request with Publish, or several with PublishStream. Returns the first error, whose outcome is unknown
     /// if that of any request is.
-    async fn call(&self, host: &str, port: u16, pending: &mut Pending) -> Result<(), v1::Error> {
+    async fn call(&self, host: &str, port: u16, pending: &mut Pending) -> Result<Bytes, v1::Error> {
         let mut client = RecordsClient::new(channel(&self.net, host, port));
         let requests: Vec<_> = pending.values().cloned().collect();
         if let [request] = &requests[..] {
             let response = client.publish(request.clone()).await.map_err(|status| error_from_status(&status))?;
             self.record_results(request.correlation_id, response.get_ref(), pending);
-            return Ok(());
+            return Ok(response.into_inner().publish_token);
         }
         let broken = |status| v1::Error { outcome_unknown: true, ..error_from_status(&status) };
         let mut responses = client.publish_stream(stream::iter(requests)).await.map_err(broken)?.into_inner();
@@ -155,7 +185,7 @@ impl Publisher {
                 None => self.record_results(response.correlation_id, &response, pending),
             }
         }
-        first.map_or(Ok(()), Err)
+        first.map_or(Ok(Bytes::new()), Err)
     }
 
     fn record_results(&self, request: u64, response: &v1::PublishResponse, pending: &mut Pending) {

@@ -3,6 +3,7 @@
 
 pub mod appends;
 pub mod front;
+pub mod grpc_pipeline;
 pub mod grpc_publisher;
 pub mod grpc_reader;
 pub mod impostor;

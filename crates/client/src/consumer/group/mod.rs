@@ -114,6 +114,15 @@ impl GroupCommitter {
             instance_id: Some(who.instance).filter(|instance| !instance.is_empty()),
         }
     }
+
+    /// Returns the [`metadata`](Self::metadata), unless the member has left or has ever lost partitions. A later epoch
+    /// of such a member would let it commit records that another one has processed meanwhile.
+    #[doc(hidden)]
+    pub fn metadata_unless_lost(&self) -> Option<GroupMetadata> {
+        // The order matters: a loss after this line makes the epoch stale.
+        let metadata = self.metadata();
+        (metadata.member_epoch.get() > 0 && self.group.lock().losses() == 0).then_some(metadata)
+    }
 }
 
 impl Drop for GroupConsumer {

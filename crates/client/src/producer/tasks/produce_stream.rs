@@ -10,7 +10,7 @@ use crate::channels::StreamChannel;
 use crate::producer::outbox::{self, Outbox};
 
 /// A Produce stream to the broker.
-pub(super) struct ProduceStream {
+pub(crate) struct ProduceStream {
     pub outbox: Arc<Outbox>,
     state: StreamState,
     _channel: StreamChannel,
@@ -23,7 +23,7 @@ enum StreamState {
 
 impl ProduceStream {
     /// Begins to open a stream on this channel. [`next_event`] drives it.
-    pub(super) fn open(channel: StreamChannel) -> Self {
+    pub(crate) fn open(channel: StreamChannel) -> Self {
         let outbox = Arc::new(Outbox::default());
         let opening = Box::pin(outbox::open_produce_stream(channel.channel.clone(), Arc::clone(&outbox)));
         Self { outbox, state: StreamState::Opening(opening), _channel: channel }
@@ -37,7 +37,7 @@ impl Drop for ProduceStream {
 }
 
 /// An event of a stream.
-pub(super) enum StreamEvent {
+pub(crate) enum StreamEvent {
     Response(Box<v1::ProduceResponse>),
     /// The stream ended, or could not be opened.
     Ended(Status),
@@ -46,7 +46,7 @@ pub(super) enum StreamEvent {
 }
 
 /// Waits for the next event of the stream. Without a stream, it waits forever. Dropping the future loses no event.
-pub(super) async fn next_event(stream: &mut Option<ProduceStream>) -> StreamEvent {
+pub(crate) async fn next_event(stream: Option<&mut ProduceStream>) -> StreamEvent {
     let Some(stream) = stream else { return std::future::pending().await };
     let outbox = Arc::clone(&stream.outbox);
     let response = async {

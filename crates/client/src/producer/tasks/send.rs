@@ -26,9 +26,9 @@ use crate::producer::shared::ProducerShared;
 use crate::producer::tasks::produce_stream::{ProduceStream, StreamEvent, next_event};
 
 /// A request gives the broker a timeout. Its response may take so much longer.
-const RESPONSE_GRACE: Duration = Duration::from_secs(1);
+pub(crate) const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 /// The time that a deposed leader has to respond, before the partition's batches are sent to the new leader.
-const DEPOSED_GRACE: Duration = Duration::from_millis(500);
+pub(crate) const DEPOSED_GRACE: Duration = Duration::from_millis(500);
 /// The time that the broker has to end the stream, after the producer has ended its side.
 const END_GRACE: Duration = Duration::from_secs(5);
 
@@ -104,7 +104,7 @@ impl Sender {
             let timer = sleep_until(next.unwrap_or_else(|| Instant::now() + Duration::from_secs(3600)));
             let event = tokio::select! {
                 biased;
-                event = next_event(&mut self.stream) => Event::Stream(event),
+                event = next_event(self.stream.as_mut()) => Event::Stream(event),
                 () = wake.notified() => Event::Woken,
                 () = timer => Event::Timer,
                 _ = done.wait_for(|done| *done) => break,
@@ -431,7 +431,7 @@ impl Sender {
     async fn end_stream(&mut self) {
         let Some(stream) = &mut self.stream else { return };
         stream.outbox.finish();
-        let until_the_end = async { while !matches!(next_event(&mut self.stream).await, StreamEvent::Ended(_)) {} };
+        let until_the_end = async { while !matches!(next_event(self.stream.as_mut()).await, StreamEvent::Ended(_)) {} };
         // If the broker takes longer, nothing is lost: all batches are settled.
         let _ = timeout(END_GRACE, until_the_end).await;
     }

@@ -49,7 +49,7 @@ pub(crate) async fn provide_sessions(shared: Arc<ProducerShared>) {
     }
 }
 
-async fn new_session(client: &Arc<ClientInner>) -> Result<ProducerSession, AdminError> {
+pub(crate) async fn new_session(client: &Arc<ClientInner>) -> Result<ProducerSession, AdminError> {
     let request = v1::InitProducerIdRequest {
         transactional_id: String::new(),
         transaction_timeout_ms: 0,

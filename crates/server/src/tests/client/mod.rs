@@ -4,7 +4,9 @@
 
 mod administration;
 mod groups;
+mod publish_tokens;
 mod records;
+mod subscriber_transactions;
 mod transactions;
 
 use std::ops::Range;
