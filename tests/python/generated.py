@@ -20,10 +20,10 @@ with tempfile.TemporaryDirectory() as directory:
     from highwater.v1 import admin_pb2, admin_pb2_grpc, common_pb2, coordinator_pb2, coordinator_pb2_grpc, data_pb2
     from highwater.v1 import queue_pb2, queue_pb2_grpc, records_pb2, records_pb2_grpc
 
-    sys.path.remove(directory)
+    sys.path.append(str(PROTO.parent / "clients/python"))
+    import highwater_client
 
-sys.path.append(str(PROTO.parent / "clients/python"))
-import highwater_client  # noqa: E402 (needs the generated modules)
+    sys.path.remove(directory)
 
 __all__ = [
     "admin_pb2",

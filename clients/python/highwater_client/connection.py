@@ -1,26 +1,26 @@
-"""Calls and streams to any one of several brokers. After a failure, the next attempt goes to the next broker."""
+"""Calls to any one of several brokers. After a failure, the next attempt goes to the next broker."""
 
-import atexit
-import contextlib
+import base64
+import importlib.metadata
 import ipaddress
-import logging
-import queue
 import random
 import socket
 import threading
 import time
-import weakref
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 import grpc
-from grpc_status import rpc_status
-from highwater.v1 import common_pb2
 
-from .processes import PerProcess, this_process
+from .errors import HighwaterError, closed, from_status, log
+from .processes import PerProcess
 
 T = TypeVar("T")
-log = logging.getLogger("highwater_client")
+
+try:
+    VERSION = importlib.metadata.version("highwater-client")
+except importlib.metadata.PackageNotFoundError:
+    VERSION = "unknown"
 
 # A broker sends a response on each stream about every 2 s, so one that is silent for this long is probably frozen. But
 # a large message on a slow link looks the same, so the time doubles if attempts keep running into it.
@@ -29,153 +29,52 @@ CHANNEL_OPTIONS = [
     # Otherwise a new channel shares the connection of a failed one, and its back-off.
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.max_receive_message_length", -1),
+    # The client retries by itself, and gRPC's own retries would keep a copy of each request.
+    ("grpc.enable_retries", 0),
+    ("grpc.primary_user_agent", f"highwater-python/{VERSION}"),
 ]
-CONNECTION_FAILURES = {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "UNKNOWN"}
-
-
-class HighwaterError(Exception):
-    """A failure that is not retriable, or that has outlasted the client's timeout.
-
-    `code` is the name of an error code, such as "UNKNOWN_TOPIC". With `outcome_unknown`, the request may have taken
-    effect anyway. With `retriable`, it may succeed later.
-    """
-
-    def __init__(self, code: str, message: str, retriable: bool = False, outcome_unknown: bool = False):
-        super().__init__(code, message, retriable, outcome_unknown)
-        self.code, self.message, self.retriable, self.outcome_unknown = code, message, retriable, outcome_unknown
-
-    def __str__(self) -> str:
-        return f"{self.code}: {self.message}"
-
-
-def from_wire(error: common_pb2.Error) -> HighwaterError:
-    code = common_pb2.ErrorCode.DESCRIPTOR.values_by_number.get(error.code)
-    name = code.name.removeprefix("ERROR_CODE_") if code else str(error.code)
-    return HighwaterError(name, error.message, error.retriable, error.outcome_unknown)
-
-
-def to_error(failure: Any) -> HighwaterError:
-    """Converts a gRPC status. One without details comes from gRPC itself, or from a proxy."""
-    status, error = rpc_status.from_call(failure), common_pb2.Error()
-    if status and status.details and status.details[0].Unpack(error):
-        return from_wire(error)
-    is_connection = failure.code().name in CONNECTION_FAILURES
-    return HighwaterError(failure.code().name, failure.details() or "", is_connection, is_connection)
 
 
 def is_loopback(address: str) -> bool:
     """Returns whether HOST:PORT is on this machine. A name that can't be resolved may turn out to be anywhere."""
+    host = address.rpartition(":")[0].strip("[]")
     try:
-        found = socket.getaddrinfo(address.rpartition(":")[0].strip("[]"), None)
+        found = socket.getaddrinfo(host, None)
     except (OSError, UnicodeError):
         return False
     return all(ipaddress.ip_address(socket_address[0]).is_loopback for *_, socket_address in found)
 
 
-class Stream:
-    """A streaming call. A thread receives its responses, so that the caller can notice silence and failures."""
+class Identity:
+    """What a client says about itself in each call."""
 
-    def __init__(self, start: Callable[[Iterator[Any]], Any], responses_max: int = 0):
-        self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
-        self._responses: queue.Queue[Any] = queue.Queue(responses_max)
-        self._call = start(iter(self._requests.get, None))
-        self.has_responded = self.was_silent = False
-        self.silence, self._heard_at = SILENCE_S, time.monotonic()
-        self._process, self._has_ended = this_process(), False
-        # Each of these gets a copy of all responses, and None at the end.
-        self._observers: list[queue.SimpleQueue[Any]] = []
-        threading.Thread(target=self._receive_all, daemon=True).start()
+    def __init__(self, client_id: str, user: str | None, password: str, token: Callable[[], str] | None):
+        self.client_id, self.has_secret, self._token = client_id, bool(user or token), token
+        self._metadata = [("highwater-client-id", client_id)] if client_id else []
+        if user and not token:
+            login = base64.b64encode(f"{user}:{password}".encode()).decode()
+            self._metadata.append(("authorization", f"Basic {login}"))
 
-    def _receive_all(self) -> None:
+    def metadata(self) -> list[tuple[str, str]]:
+        return [*self._metadata, ("authorization", f"Bearer {self._token()}")] if self._token else self._metadata
+
+
+class Channel:
+    """A connection to one broker. It is closed once nothing refers to it."""
+
+    def __init__(self, channel: grpc.Channel, identity: Identity):
+        self.grpc, self.identity = channel, identity
+        self._stubs: dict[type, Any] = {}
+
+    def call(self, service: type, method: str, request: object, timeout: float) -> Any:
+        """Makes one attempt. `service` is the class of a generated stub."""
+        if service not in self._stubs:
+            self._stubs[service] = service(self.grpc)
         try:
-            for response in self._call:
-                self.silence = max(SILENCE_S, 0.9 * self.silence, 2 * (time.monotonic() - self._heard_at))
-                self._tell_observers(response)
-                self._responses.put(response)
-                self._heard_at = time.monotonic()
-            self._responses.put(None)
+            return getattr(self._stubs[service], method)(request, timeout, self.identity.metadata())
         except grpc.RpcError as failure:
-            self._responses.put(to_error(failure))
-        finally:
-            self._has_ended = True
-            self._tell_observers(None)
-
-    def _tell_observers(self, response: Any) -> None:
-        for observer in list(self._observers):
-            observer.put(response)
-
-    def is_inherited(self) -> bool:
-        """Returns whether this process was forked from the one that owns the stream, and so lacks its threads."""
-        return self._process != this_process()
-
-    def check_process(self) -> None:
-        if self.is_inherited():
-            raise HighwaterError("CLOSED", "a loop and its jobs belong to the process that began it, not to a fork")
-
-    def send(self, request: Any) -> None:
-        self.check_process()
-        self._requests.put(request)
-
-    def ask(self, request: Any, find_answer: Callable[[Any], T | None]) -> T:
-        """Sends a request, and waits for a response in which `find_answer` finds something. Any thread may call this.
-
-        `receive` still returns all responses.
-        """
-        responses: queue.SimpleQueue[Any] = queue.SimpleQueue()
-        self._observers.append(responses)
-        try:
-            if not self._has_ended:
-                self.send(request)
-                with contextlib.suppress(queue.Empty):
-                    while (response := responses.get(timeout=self.silence)) is not None:
-                        if (answer := find_answer(response)) is not None:
-                            return answer
-        finally:
-            self._observers.remove(responses)
-        raise HighwaterError("UNAVAILABLE", "the stream to the broker has failed", outcome_unknown=True)
-
-    def has_news(self) -> bool:
-        """Returns whether a response waits, or is overdue."""
-        return not self._responses.empty() or time.monotonic() > self._heard_at + self.silence
-
-    def receive(self) -> Any:
-        """Returns the next response, or None at the end. Raises the error that has ended the stream."""
-        self.check_process()
-        try:
-            # The application may have kept the receiving thread from running, so that gets at least a moment.
-            response = self._responses.get(timeout=max(self._heard_at + self.silence - time.monotonic(), 0.5))
-        except queue.Empty:
-            self.was_silent = True
-            response = HighwaterError("UNAVAILABLE", f"the broker has been silent for {self.silence:.0f} s", True)
-        if isinstance(response, HighwaterError):
-            raise response
-        self.has_responded = True
-        return response
-
-    def finish(self) -> Iterator[Any]:
-        """Sends no more requests, and yields the remaining responses."""
-        self._requests.put(None)
-        yield from iter(self.receive, None)
-
-    def cancel(self) -> None:
-        if self.is_inherited():
-            return
-        self._requests.put(None)
-        self._call.cancel()
-        # The thread may be waiting for room.
-        while not self._responses.empty():
-            self._responses.get()
-
-
-_open_loops: "weakref.WeakSet[Generator[Any, None, None]]" = weakref.WeakSet()
-
-
-@atexit.register
-def _end_open_loops() -> None:
-    """Commits and leaves while gRPC's threads still run. A loop that runs on another thread can't be closed."""
-    for items in list(_open_loops):
-        with contextlib.suppress(ValueError):
-            items.close()
+            error = from_status(failure)
+        raise error
 
 
 class _Connection:
@@ -183,42 +82,45 @@ class _Connection:
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
-        self.channel: grpc.Channel | None = None
+        self.channel: Channel | None = None
 
 
 class Brokers:
     """The addresses of a cluster, and a channel to one of them. Threads can share it."""
 
     def __init__(
-        self, addresses: Sequence[str], credentials: grpc.ChannelCredentials | None, timeout: float, may_use_proxy: bool
+        self, addresses: Sequence[str], tls: grpc.ChannelCredentials | None, identity: Identity, timeout: float
     ):
+        is_exposed = identity.has_secret and tls is None
+        if is_exposed and (remote := [address for address in addresses if not is_loopback(address)]):
+            raise ValueError(f"a password or a token must not be sent to {remote[0]} without encryption: pass `tls`")
         self._addresses = random.SystemRandom().sample(addresses, len(addresses))
-        self._credentials, self.timeout = credentials, timeout
-        self._options = [*CHANNEL_OPTIONS, ("grpc.enable_http_proxy", int(may_use_proxy))]
-        self._connection, self._is_closed = PerProcess(_Connection(), _Connection), False
+        self._tls, self.identity, self.timeout = tls, identity, timeout
+        self._options = [*CHANNEL_OPTIONS, ("grpc.enable_http_proxy", int(not is_exposed))]
+        self._connection, self.is_closed = PerProcess(_Connection(), _Connection), False
 
     def _connect(self) -> grpc.Channel:
-        if self._credentials is None:
+        if self._tls is None:
             return grpc.insecure_channel(self._addresses[0], self._options)
-        return grpc.secure_channel(self._addresses[0], self._credentials, self._options)
+        return grpc.secure_channel(self._addresses[0], self._tls, self._options)
 
     def close(self) -> None:
         connection = self._connection.get()
         with connection.lock:
             if connection.channel is not None:
-                connection.channel.close()
-            connection.channel, self._is_closed = None, True
+                connection.channel.grpc.close()
+            connection.channel, self.is_closed = None, True
 
-    def channel(self) -> grpc.Channel:
+    def channel(self) -> Channel:
         connection = self._connection.get()
         with connection.lock:
-            if self._is_closed:
-                raise HighwaterError("CLOSED", "the client is closed")
+            if self.is_closed:
+                raise closed()
             if connection.channel is None:
-                connection.channel = self._connect()
+                connection.channel = Channel(self._connect(), self.identity)
             return connection.channel
 
-    def fail_over(self, channel: grpc.Channel, error: HighwaterError, attempts: int) -> None:
+    def fail_over(self, channel: Channel, error: HighwaterError, attempts: int) -> None:
         """Pauses after a failure on `channel`, and moves to the next broker unless another thread has done so."""
         connection = self._connection.get()
         with connection.lock:
@@ -229,56 +131,29 @@ class Brokers:
                 connection.channel = None
         time.sleep(min(0.05 * attempts, 1))
 
-    def call(self, send: Callable[[grpc.Channel, float, bool], T]) -> T:
+    def retry(
+        self, attempt: Callable[[Channel, float, bool], T], deadline: float | None = None, silence: float = SILENCE_S
+    ) -> T:
         """Repeats a call that can be repeated without harm.
 
-        `send` gets a channel, a timeout in seconds, and whether an earlier attempt may have taken effect.
+        `attempt` gets a channel, a timeout in seconds, and whether an earlier attempt may have taken effect.
         """
-        deadline, silence, attempts, may_be_applied = time.monotonic() + self.timeout, SILENCE_S, 0, False
+        deadline = time.monotonic() + self.timeout if deadline is None else deadline
+        attempts, may_be_applied = 0, False
         while True:
-            channel, attempts = self.channel(), attempts + 1
+            attempts += 1
             try:
-                return send(channel, min(silence, max(deadline - time.monotonic(), 1)), may_be_applied)
-            except grpc.RpcError as failure:
-                error = to_error(failure)
+                channel = self.channel()
+                return attempt(channel, min(silence, max(deadline - time.monotonic(), 1)), may_be_applied)
+            except HighwaterError as failure:
+                error = failure
             may_be_applied |= error.outcome_unknown
             if not error.retriable or time.monotonic() >= deadline:
-                error.outcome_unknown = may_be_applied
-                raise error
+                raise HighwaterError(error.code, error.message, error.retriable, may_be_applied)
             if error.code == "DEADLINE_EXCEEDED":
                 silence *= 2
             self.fail_over(channel, error, attempts)
 
-    def stream(
-        self, start: Callable[[grpc.Channel], Stream], consume: Callable[[Stream], Iterator[T]]
-    ) -> Generator[T, None, None]:
-        """Yields what `consume` yields, from one stream after the other, until it ends without an error.
-
-        Gives up after the timeout only if no broker has ever responded, because the addresses are then probably wrong.
-        """
-        items = self._resume_streams(start, consume)
-        _open_loops.add(items)
-        return items
-
-    def _resume_streams(
-        self, start: Callable[[grpc.Channel], Stream], consume: Callable[[Stream], Iterator[T]]
-    ) -> Generator[T, None, None]:
-        deadline, silences, attempts = time.monotonic() + self.timeout, 0, 0
-        while True:
-            channel, attempts = self.channel(), attempts + 1
-            stream, began = start(channel), time.monotonic()
-            stream.silence = min(SILENCE_S * 2 ** max(silences - 1, 0), SILENCE_MAX_S)
-            try:
-                yield from consume(stream)
-                return
-            except HighwaterError as failure:
-                error = failure
-            finally:
-                stream.cancel()
-            if stream.has_responded:
-                deadline, attempts = float("inf"), 1
-            if not error.retriable or time.monotonic() >= deadline:
-                raise error
-            is_early = time.monotonic() - began < 4 * stream.silence
-            silences = silences + 1 if stream.was_silent and is_early else 0
-            self.fail_over(channel, error, attempts)
+    def call(self, service: type, method: str, request: object, deadline: float | None = None) -> Any:
+        """Repeats one request until it succeeds."""
+        return self.retry(lambda channel, timeout, _: channel.call(service, method, request, timeout), deadline)

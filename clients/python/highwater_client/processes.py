@@ -28,9 +28,12 @@ class PerProcess(Generic[T]):
 
     def __init__(self, first: T, create: Callable[[], T]):
         self._values, self._create = {this_process(): first}, create
+        self._latest = (*this_process(), first)
 
     def get(self) -> T:
-        process = this_process()
-        if process not in self._values:
-            self._values.setdefault(process, self._create())
-        return self._values[process]
+        # Each published record passes here, so the common case avoids the dictionary.
+        pid, forks, value = self._latest
+        if pid != os.getpid() or forks != _forks:
+            value = self._values.setdefault(this_process(), self._create())
+            self._latest = (*this_process(), value)
+        return value
