@@ -56,6 +56,22 @@ class Packages(unittest.TestCase):
         versions = [wheel.name.split("-")[:2] for wheel in sorted(DIST.glob("*.whl"))]
         self.assertEqual(versions, [["highwater_client", versions[1][1]], ["highwater_server", versions[1][1]]])
 
+    def test_the_client_installs_from_a_source_distribution_and_a_git_url(self):
+        (wheel,) = DIST.glob("highwater_client-*.whl")
+        constraints = {"PIP_CONSTRAINT": str(ROOT / "tests/python/requirements.txt")}
+        self.output_of(sys.executable, "-m", "venv", "venv")
+        self.output_of("venv/bin/pip", "install", "build", wheel, **constraints)
+        self.output_of("venv/bin/python", "-m", "build", "--sdist", "--outdir=.", ROOT / "clients/python")
+        sources = [*self.scratch.glob("highwater_client-*.tar.gz")]
+        self.assertEqual(len(sources), 1)
+        if (ROOT / ".git").exists():
+            sources.append(f"git+{ROOT.as_uri()}#subdirectory=clients/python")
+        for source in sources:
+            self.output_of("venv/bin/pip", "uninstall", "--yes", "highwater-client")
+            self.output_of("venv/bin/pip", "install", "--no-cache-dir", source, **constraints)
+            version = self.output_of("venv/bin/python", "-c", "import highwater_client as it; print(it.__version__)")
+            self.assertEqual(version.strip(), wheel.name.split("-")[1])
+
     def test_the_wheel_works_as_its_page_says(self):
         blocks = BLOCK.findall((ROOT / "docs/getting-started/pytest.md").read_text())
         examples = "\n\n".join(code for language, code in blocks if language == "python")
