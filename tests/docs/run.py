@@ -37,6 +37,7 @@ PAGES = [
     [
         "docs/getting-started/first-cluster.md",
         "docs/guides/command-line.md",
+        "docs/guides/python-client.md",
         "docs/guides/grpc-clients.md",
         "docs/guides/rust-workers.md",
         "docs/guides/queues.md",

@@ -7,4 +7,4 @@ generated=$(mktemp -d)
 trap 'rm -rf "$generated"' EXIT
 "$venv/bin/python" -m grpc_tools.protoc -Iproto --{python,pyi,grpc_python}_out="$generated" proto/highwater/v1/*.proto
 MYPYPATH=$generated "$venv/bin/mypy" --config-file clients/python/pyproject.toml --cache-dir "$venv/cache" \
-  clients/python/highwater_client
+  clients/python/highwater_client clients/python/examples
