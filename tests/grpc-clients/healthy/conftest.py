@@ -1,7 +1,10 @@
+import re
+
 import pytest
 
 from calls import connect, create_topic
 from cluster import SupervisedCluster
+from styles import STYLES
 
 PARTITIONS = {"plain": 1, "keyed": 6, "streamed": 3, "numbered": 1, "read": 1, "grouped": 4, "jobs": 1}
 
@@ -36,3 +39,28 @@ def address(addresses):
 @pytest.fixture
 def client(stubs):
     return stubs[0]
+
+
+@pytest.fixture
+def name(request):
+    """A name for the topics and groups of one test."""
+    return re.sub(r"\W+", "-", request.node.name).removeprefix("test_").strip("-")
+
+
+@pytest.fixture(params=STYLES)
+def new_client(request, cluster):
+    """Creates Python clients. The test runs once with `Client`, and once with `AsyncClient`."""
+    clients = []
+
+    def create(brokers=cluster.bootstrap, **options):
+        clients.append(STYLES[request.param](brokers, **options))
+        return clients[-1]
+
+    yield create
+    for client in clients:
+        client.close()
+
+
+@pytest.fixture
+def python(new_client):
+    return new_client()

@@ -1,9 +1,6 @@
 """The Python client in a healthy cluster."""
 
 import concurrent.futures
-import os
-import subprocess
-import sys
 import threading
 
 import grpc
@@ -12,13 +9,10 @@ import pytest
 from calls import connect
 from cluster import SOON_S, reserve_ports, until
 from generated import highwater_client, records_pb2
+from styles import numbers, program
 from workers import create_queue
 
 Client, HighwaterError, Message = highwater_client.Client, highwater_client.HighwaterError, highwater_client.Message
-
-
-def numbers(records):
-    return [int(record.value) for record in records]
 
 
 def client_with_topic(cluster, topic, count, partitions=1):
@@ -175,7 +169,7 @@ def test_release_of_a_job_that_the_loop_has_accepted_raises(cluster):
 def test_job_that_has_lost_its_lock_can_not_be_accepted(cluster):
     create_queue(connect(cluster.bootstrap.split(",")[0]), "python-slow", [b"0"], lock_ms=1_000)
     client = Client(cluster.bootstrap)
-    slow, other = (iter(client.work("python-slow", "python-slow")) for _ in range(2))
+    slow, other = (iter(client.work("python-slow", "python-slow", processing_timeout=0)) for _ in range(2))
     job = next(slow)
     assert next(other).delivery_count > job.delivery_count
     for decide in job.renew, job.accept, job.accept:
@@ -188,28 +182,32 @@ def test_job_that_has_lost_its_lock_can_not_be_accepted(cluster):
 
 FORKING_PROGRAM = """
 import os, sys
-from generated import highwater_client
+import highwater_client
 
-client = highwater_client.Client(sys.argv[1], publisher_id="forking")
+brokers, topic, publisher_id = sys.argv[1:]
+client = highwater_client.Client(brokers, publisher_id=publisher_id or None)
 for _ in range(10):
-    client.publish("forks", "0")
+    client.send(topic, "0").result()
     for _ in range(2):
         if not (child := os.fork()):
-            client.publish("forks", "1")
+            client.publish(topic, "1")
             os._exit(0)
         assert os.waitpid(child, 0)[1] == 0
 """
 
 
-def test_forked_processes_lose_no_equal_records(cluster):
-    client = client_with_topic(cluster, "forks", 0)
+@pytest.mark.parametrize("publisher_id", ["", "forking"])
+def test_forked_processes_lose_no_equal_records(cluster, publisher_id):
+    topic = f"forks-{publisher_id}"
+    client = client_with_topic(cluster, topic, 0)
     # This process has other gRPC calls in progress, which a fork would disturb.
-    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
-    subprocess.run([sys.executable, "-c", FORKING_PROGRAM, cluster.bootstrap], env=environment, timeout=180, check=True)
-    assert numbers(client.read("forks")) == [0, 1, 1] * 10
+    with program(FORKING_PROGRAM, cluster.bootstrap, topic, publisher_id) as forking:
+        assert forking.wait(180) == 0
+    assert numbers(client.read(topic)) == [0, 1, 1] * 10
     # Under a shared id, a record is lost only if its first attempt happens to fail.
-    parent = client._call("GetPublisher", records_pb2.GetPublisherRequest(topic="forks", publisher_id="forking"))
-    assert parent.last_sequence == 10
+    if publisher_id:
+        request = records_pb2.GetPublisherRequest(topic=topic, publisher_id=publisher_id)
+        assert connect(cluster.bootstrap.split(",")[0]).GetPublisher(request, timeout=SOON_S).last_sequence == 10
 
 
 def test_secrets_need_tls_unless_all_brokers_are_on_this_machine():

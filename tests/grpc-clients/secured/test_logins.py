@@ -69,6 +69,9 @@ def test_wrong_logins(server):
 def test_python_client_logs_in(server):
     tls = grpc.ssl_channel_credentials((server.directory / "own/cluster-ca.pem").read_bytes())
     client = highwater_client.Client(server.kafka, tls=tls, user="alice", password=PASSWORD)
+    client.create_topic("orders")
+    with pytest.raises(highwater_client.HighwaterError, match="^TOPIC_NOT_AUTHORIZED"):
+        client.create_topic("absent")
     client.publish("orders", "from Python")
     assert list(client.read("orders"))[-1].value == b"from Python"
     with pytest.raises(highwater_client.HighwaterError, match="^AUTHENTICATION_FAILED"):

@@ -1,0 +1,144 @@
+"""Handlers, prefetch and renewal of the Python client's workers."""
+
+import asyncio
+import collections
+import itertools
+import threading
+
+import pytest
+
+from cluster import SOON_S, until
+from generated import highwater_client
+from styles import fill, numbers
+
+AsyncClient, Client, Reject = highwater_client.AsyncClient, highwater_client.Client, highwater_client.Reject
+
+
+def fill_queue(client, name, count, **options):
+    fill(client, name, count)
+    with Client(client._brokers._addresses) as admin:
+        admin.create_queue(name, name, **{"backoff": 0} | options)
+
+
+def reasons(client, name, count):
+    letters = itertools.islice(client.read(f"dlq.{name}", follow=True, idle_timeout=SOON_S), count)
+    return {int(letter.value): dict(letter.headers)["__dlq.errors.message"].decode() for letter in letters}
+
+
+def test_outcome_of_the_handler_decides_and_its_reason_reaches_the_dead_letter(python, name):
+    fill_queue(python, name, 4, attempts=2)
+    worker, runs = python.work(name, name), []
+
+    def handle(job):
+        runs.append(number := int(job.record.value))
+        if len(runs) == 6:
+            worker.wrapped.stop() if hasattr(worker, "wrapped") else worker.stop()
+        if number == 1:
+            raise Reject("no address \udc80")
+        if number == 2 or (number == 3 and job.delivery_count == 1):
+            raise KeyError("price")
+
+    worker.run(handle)
+    assert collections.Counter(runs) == {0: 1, 1: 1, 2: 2, 3: 2}
+    found = reasons(python, name, 2)
+    assert "no address" in found[1] and "KeyError: 'price'" in found[2], found
+    until("no lag", lambda: python.lag(name) == 0)
+
+
+def test_reasons_of_explicit_decisions(python, name):
+    fill_queue(python, name, 2, attempts=1)
+    for job in itertools.islice(python.work(name, name), 2):
+        if job.record.offset == 0:
+            job.reject("malformed")
+        else:
+            job.release("10ms", reason="the printer is off")
+    found = reasons(python, name, 2)
+    assert "malformed" in found[0] and "the printer is off" in found[1], found
+
+
+def test_threads_run_jobs_at_once_and_finish_them_after_stop(cluster, name):
+    with Client(cluster.bootstrap) as client:
+        fill_queue(client, name, 6)
+        worker, finished = client.work(name, name), []
+        all_running = threading.Barrier(4, action=worker.stop, timeout=SOON_S)
+        worker.run(lambda job: finished.append(all_running.wait()), concurrency=4)
+        assert (sorted(finished), client.lag(name)) == ([0, 1, 2, 3], 2)
+
+
+def test_tasks_run_jobs_at_once_and_a_cancellation_releases_them(cluster, name):
+    async def main():
+        running, all_running = [], asyncio.Event()
+
+        async def hang(job):
+            running.append(job.record.offset)
+            if len(running) == 4:
+                all_running.set()
+            await asyncio.Future()
+
+        async with AsyncClient(cluster.bootstrap) as client:
+            fill_queue(client, name, 6, lock_duration="1h")
+            worker = asyncio.create_task(client.work(name, name, prefetch=10).run(hang, concurrency=4))
+            await all_running.wait()
+            worker.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await worker
+            counts = {}
+            async for job in client.work(name, name):
+                counts[job.record.offset] = job.delivery_count
+                if len(counts) == 6:
+                    break
+            assert counts == {offset: 1 + (offset in running) for offset in range(6)}
+
+    asyncio.run(asyncio.wait_for(main(), SOON_S))
+
+
+def test_prefetched_jobs_run_once_and_those_that_are_left_keep_their_attempts(python, name):
+    fill_queue(python, name, 600)
+    seen = []
+    for count in 250, 600:
+        worker = python.work(name, name, prefetch=100)
+        for job in worker:
+            assert job.delivery_count == 1
+            seen.append(job.record)
+            if len(seen) == count:
+                worker.stop()
+    assert (sorted(numbers(seen)), python.lag(name)) == (list(range(600)), 0)
+
+
+def test_locks_of_running_and_prefetched_jobs_are_renewed(python, name):
+    fill_queue(python, name, 2, lock_duration="2s")
+    jobs = iter(python.work(name, name, prefetch=1))
+    first = next(jobs)
+    until("two locks", lambda: python.describe_queue(name).partitions[name, 0].locked == 2)
+    assert list(python.work(name, name, idle_timeout=2 * first.lock_duration)) == []
+    first.accept()
+    second = next(jobs)
+    second.accept()
+    assert (second.record.offset, second.delivery_count) == (1, 1)
+    jobs.close()
+
+
+def test_idle_timeout_waits_for_jobs_in_progress(cluster, name):
+    with Client(cluster.bootstrap) as client:
+        fill_queue(client, name, 1)
+        seen, has_second_run = [], threading.Event()
+
+        def handle(job):
+            seen.append(job.record)
+            if len(seen) == 2:
+                has_second_run.set()
+            else:
+                # The other thread has nothing to do for longer than the idle timeout.
+                assert not has_second_run.wait(3.5)
+                client.publish(name, "1")
+                has_second_run.wait(SOON_S)
+                worker.stop()
+
+        worker = client.work(name, name, idle_timeout=3)
+        worker.run(handle, concurrency=2)
+        assert numbers(seen) == [0, 1]
+
+
+def test_error_of_the_stream_ends_run(python, name):
+    with pytest.raises(highwater_client.HighwaterError, match="^INVALID_"):
+        python.work("", name).run(print, concurrency=3)
