@@ -166,7 +166,7 @@ class Admin:
             start=arguments.position("start", start),
             configs=arguments.configs(configs) | _split_configs(named)[0],
         )
-        for warning in self._brokers.call(GroupsStub, "CreateQueue", request).warnings:
+        for warning in self._call_groups("CreateQueue", request).warnings:
             log.warning("queue %r: %s", name, warning)
 
     def list_queues(self) -> list[str]:
@@ -176,7 +176,7 @@ class Admin:
     def describe_queue(self, name: str) -> QueueInfo:
         """Returns a queue with its workers, its configs, its lag and the number of its dead letters."""
         request = groups_pb2.GetQueueRequest(group_id=arguments.text("name", name))
-        return QueueInfo._from_wire(self._brokers.call(GroupsStub, "GetQueue", request))
+        return QueueInfo._from_wire(self._call_groups("GetQueue", request))
 
     def alter_queue(self, name: str, configs: Mapping[str, object]) -> None:
         """Sets configs of an existing queue. A config with the value None gets its default."""
@@ -212,7 +212,7 @@ class Admin:
             if is_retry and max_records and not dry_run:
                 message = "the redrive was interrupted, and a retry could exceed max_records"
                 raise HighwaterError("UNAVAILABLE", message, outcome_unknown=True)
-            return channel.call(GroupsStub, "RedriveQueue", request, timeout)
+            return _attempt(channel, GroupsStub, "RedriveQueue", request, timeout)
 
         done = self._brokers.retry(attempt, silence=REDRIVE_CALL_S)
         if done.HasField("error"):
@@ -229,13 +229,25 @@ class Admin:
         groups = self._brokers.call(GroupsStub, "ListGroups", coordinator_pb2.ListGroupsRequest()).groups
         return [group.group_id for group in groups if (group.kind == coordinator_pb2.GROUP_KIND_SHARE) == queues]
 
+    def _call_groups(self, method: str, request: object) -> Any:
+        return self._brokers.retry(lambda channel, timeout, _: _attempt(channel, GroupsStub, method, request, timeout))
+
     def _delete(self, service: type, method: str, request: object) -> None:
         try:
-            self._brokers.call(service, method, request)
+            self._brokers.retry(lambda channel, timeout, _: _attempt(channel, service, method, request, timeout))
         except HighwaterError as error:
             # An earlier attempt, whose response was lost, has deleted it.
             if not (error.code in NOT_FOUND and error.outcome_unknown):
                 raise
+
+
+def _attempt(channel: Channel, service: type, method: str, request: object, timeout: float) -> Any:
+    try:
+        return channel.call(service, method, request, timeout)
+    except HighwaterError as error:
+        # In these calls, a conflict is one with an existing queue or group, which no retry resolves.
+        error.retriable &= error.code != "CONFLICT"
+        raise
 
 
 def _split_configs(configs: Mapping[str, object] | None) -> tuple[dict[str, str], list[str]]:

@@ -22,7 +22,7 @@ def fill_queue(client, name, count, **options):
 
 def reasons(client, name, count):
     letters = itertools.islice(client.read(f"dlq.{name}", follow=True, idle_timeout=SOON_S), count)
-    return {int(letter.value): dict(letter.headers)["__dlq.errors.message"].decode() for letter in letters}
+    return {int(letter.value): dict(letter.headers)["highwater-failure-reason"].decode() for letter in letters}
 
 
 def test_outcome_of_the_handler_decides_and_its_reason_reaches_the_dead_letter(python, name):
