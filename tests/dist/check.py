@@ -64,8 +64,15 @@ class Packages(unittest.TestCase):
         self.output_of("venv/bin/python", "-m", "build", "--sdist", "--outdir=.", ROOT / "clients/python")
         sources = [*self.scratch.glob("highwater_client-*.tar.gz")]
         self.assertEqual(len(sources), 1)
-        if (ROOT / ".git").exists():
-            sources.append(f"git+{ROOT.as_uri()}#subdirectory=clients/python")
+        # pip makes a partial clone, which can hang if the source is a shallow repository, as in CI.
+        repository = self.scratch / "repository"
+        for directory in "clients/python", "proto":
+            shutil.copytree(ROOT / directory, repository / directory)
+        shutil.copy(ROOT / "Cargo.toml", repository)
+        git = ["git", "-C", repository, "-c", "user.name=test", "-c", "user.email=test@example.org"]
+        for command in ["init"], ["config", "uploadpack.allowFilter", "true"], ["add", "."], ["commit", "-m", "test"]:
+            self.output_of(*git, *command)
+        sources.append(f"git+{repository.as_uri()}#subdirectory=clients/python")
         for source in sources:
             self.output_of("venv/bin/pip", "uninstall", "--yes", "highwater-client")
             self.output_of("venv/bin/pip", "install", "--no-cache-dir", source, **constraints)
