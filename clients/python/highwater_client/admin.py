@@ -212,7 +212,7 @@ class Admin:
             if is_retry and max_records and not dry_run:
                 message = "the redrive was interrupted, and a retry could exceed max_records"
                 raise HighwaterError("UNAVAILABLE", message, outcome_unknown=True)
-            return _attempt(channel, GroupsStub, "RedriveQueue", request, timeout)
+            return channel.call(GroupsStub, "RedriveQueue", request, timeout)
 
         done = self._brokers.retry(attempt, silence=REDRIVE_CALL_S)
         if done.HasField("error"):
@@ -230,24 +230,15 @@ class Admin:
         return [group.group_id for group in groups if (group.kind == coordinator_pb2.GROUP_KIND_SHARE) == queues]
 
     def _call_groups(self, method: str, request: object) -> Any:
-        return self._brokers.retry(lambda channel, timeout, _: _attempt(channel, GroupsStub, method, request, timeout))
+        return self._brokers.retry(lambda channel, timeout, _: channel.call(GroupsStub, method, request, timeout))
 
     def _delete(self, service: type, method: str, request: object) -> None:
         try:
-            self._brokers.retry(lambda channel, timeout, _: _attempt(channel, service, method, request, timeout))
+            self._brokers.retry(lambda channel, timeout, _: channel.call(service, method, request, timeout))
         except HighwaterError as error:
             # An earlier attempt, whose response was lost, has deleted it.
             if not (error.code in NOT_FOUND and error.outcome_unknown):
                 raise
-
-
-def _attempt(channel: Channel, service: type, method: str, request: object, timeout: float) -> Any:
-    try:
-        return channel.call(service, method, request, timeout)
-    except HighwaterError as error:
-        # In these calls, a conflict is one with an existing queue or group, which no retry resolves.
-        error.retriable &= error.code != "CONFLICT"
-        raise
 
 
 def _split_configs(configs: Mapping[str, object] | None) -> tuple[dict[str, str], list[str]]:

@@ -116,7 +116,9 @@ fn progress_to_wire(of: QueuePartition) -> v1::QueueProgress {
 
 impl IntoError for QueueError {
     fn into_error(self) -> v1::Error {
-        let conflict = |remedy| v1::Error::new(ErrorCode::Conflict, format!("{self}; {remedy}"));
+        // No retry resolves a conflict with an existing queue or group.
+        let conflict =
+            |remedy| v1::Error { retriable: false, ..v1::Error::new(ErrorCode::Conflict, format!("{self}; {remedy}")) };
         // An earlier step has taken effect.
         let unfinished = |error: v1::Error, state| v1::Error {
             outcome_unknown: true,
