@@ -104,7 +104,10 @@ def test_request_sizes(cluster):
     assert len(client.read("sizes")) == 1 + len(fitting.records)
 
     assert_too_large(lambda: client.read("x" * MIB))
-    assert_too_large(Member(client, 1, "x" * MIB).next)
+    # A request of Subscribe may be a transaction, whose records have the limit of a publish request.
+    assert_too_large(Member(client, 1, "x" * 4 * MIB).next)
+    error = error_of(failure_of(Member(client, 1, topics=["x" * 200] * 6000).next))
+    assert "bytes besides records" in error.message and not error.retriable, error
     assert_too_large(lambda: next(Worker(client, 1, "x" * MIB).call))
 
 
