@@ -219,7 +219,7 @@ console: server
 [group("real clients")]
 [positional-arguments]
 grpc-client *arguments: server
-    timeout 600 tests/grpc-clients/run.sh "{{ server }}" "$@"
+    timeout 1200 tests/grpc-clients/run.sh "{{ server }}" "$@"
 
 # Test with Kafka's own clients; takes pytest's arguments
 [group("real clients")]

@@ -160,7 +160,9 @@ fn records() -> Vec<Row> {
         }).needs(&[describe_topic]),
         grpc!(RecordsClient.publish, |target| publish(&target, 1)).needs(&[write]),
         grpc!(RecordsClient.publish_stream, |target| only(publish(&target, 1)), first).needs(&[write]),
-        grpc!(RecordsClient.get_publish_token, |target| message!(GetPublishTokenRequest { topic: target.topic.into() })).needs(&[write]),
+        grpc!(RecordsClient.get_publish_token, |target| {
+            message!(GetPublishTokenRequest { topic: target.topic.into() })
+        }).needs(&[write]),
         grpc!(RecordsClient.get_publisher, |target| {
             GetPublisherRequest { topic: target.topic.into(), publisher_id: "shop".into() }
         }).needs(&[write]),

@@ -39,7 +39,7 @@ pub fn copies_event() -> Event {
 }
 
 impl Pipelines {
-    /// Registers the hosts. If `works` is false, they do nothing. With `has_grpc_client`, the second one is a gRPC client.
+    /// Registers the hosts. If `works` is false, they do nothing. With `has_grpc_client`, the second uses gRPC.
     pub fn start(
         sim: &mut turmoil::Sim<'_>,
         world: &World,
