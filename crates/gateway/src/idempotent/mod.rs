@@ -57,7 +57,7 @@ pub(crate) async fn publish(
     request: &v1::PublishRequest,
 ) -> Result<StoredRequest, v1::Error> {
     let token = check_request(request)?;
-    let is_behind = state.metadata_version() < token.metadata_version;
+    let is_behind = state.node_client().await?.metadata().version().get() < token.metadata_version;
     let topic = state.find_topic_with(&request.topic, |topic| is_current(topic, &token, request)).await?;
     if is_behind && !is_current(&topic, &token, request) {
         return Err(v1::Error::new(ErrorCode::LeaderNotAvailable, "this broker's metadata is older than the token"));
@@ -155,7 +155,7 @@ impl Publication<'_> {
             v1::Error { outcome_unknown: true, ..v1::Error::new(ErrorCode::OutOfOrderSequence, message) }
         };
         match written {
-            Ok(at) if at.is_duplicate && !at.is_retry => {
+            Ok(at) if at.is_duplicate => {
                 let late = |_| v1::Error::new(ErrorCode::RequestTimedOut, "the stored records could not be compared");
                 let compared = timeout_at(self.deadline, Box::pin(self.log_differs(batch, at.base_offset))).await;
                 let unknown = |error: ConsumeError| v1::Error { outcome_unknown: true, ..error.into_error() };

@@ -75,6 +75,11 @@ impl OwnedPartition {
         (self.metadata, self.committed) = (metadata, None);
     }
 
+    /// Returns the offset that the client has committed last, if it has committed any.
+    pub fn processed(&self) -> Option<Offset> {
+        self.named.map(|named| named.offset).or(self.processed_end)
+    }
+
     /// Returns the position to commit, unless it is committed.
     pub fn due(&self) -> Option<Position> {
         let target = self.named.or(self.runs.front().map(|run| run.start)).unwrap_or(self.position);

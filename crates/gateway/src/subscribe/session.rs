@@ -178,6 +178,10 @@ impl SubscriberSession {
         if self.abandoned.first().is_some_and(|first| *first <= request.up_to_delivery) {
             return Err(lost_partitions());
         }
+        let is_new = |run: &Run| run.delivery <= request.up_to_delivery;
+        if request.offsets.is_empty() && !self.owned.values().filter_map(|owned| owned.runs.front()).any(is_new) {
+            return Err(invalid("the transaction covers no delivery that is uncommitted; never send one again"));
+        }
         for named in &request.offsets {
             let topic = TopicName::new(&named.topic).map_err(|error| invalid(error.to_string()))?;
             let key = (topic, PartitionId::new(named.partition));
@@ -193,6 +197,12 @@ impl SubscriberSession {
                 owned.filter(|_| delivered.interrupted_by <= self.released_change).ok_or_else(lost_partitions)?;
             if named.offset > owned.position.offset.get() {
                 return Err(undelivered());
+            }
+            if owned.processed().is_some_and(|processed| named.offset < processed.get()) {
+                return Err(invalid(format!(
+                    "a transaction can't move back in {}-{}, as output would repeat",
+                    key.0, key.1
+                )));
             }
         }
         Ok(())

@@ -282,3 +282,15 @@ fn a_transaction_is_rejected_if_another_member_may_have_had_its_records() {
     session.release(revocation).unwrap();
     assert_eq!(check(&session, by_offset(0, 10)), Ok(()));
 }
+
+#[test]
+fn a_transaction_can_not_repeat_a_delivery_or_move_back() {
+    let mut session = SubscriberSession::new(None, 0);
+    deliver(&mut session, records(0, 0..10));
+    deliver(&mut session, records(0, 10..20));
+    commit(&mut session, 1);
+    for (request, is_valid) in [(up_to(1), false), (by_offset(0, 9), false), (up_to(2), true), (by_offset(0, 11), true)]
+    {
+        assert_eq!(session.check_transaction(&request).is_ok(), is_valid, "{request:?}");
+    }
+}

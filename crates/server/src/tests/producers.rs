@@ -246,7 +246,9 @@ async fn a_duplicate_gets_the_log_append_time_of_its_original() {
     let mut test = TestBroker::start().await;
     let tp = partition_of(test.create_topic(1, &[ME], &[("message.timestamp.type", "LogAppendTime")]).await, 0);
     let original = test.produce_to(tp, Acks::All, idempotent(0, 0, &["a"])).await;
-    assert_eq!(test.produce_to(tp, Acks::All, idempotent(0, 0, &["a"])).await, original);
+    assert!(!original.is_duplicate);
+    let duplicate = test.produce_to(tp, Acks::All, idempotent(0, 0, &["a"])).await;
+    assert_eq!(duplicate, highwater_proto::v1::ProducePartitionResult { is_duplicate: true, ..original });
 }
 
 #[tokio::test]
