@@ -143,7 +143,7 @@ class Loop(Generic[T, S]):
             self._attempts += 1
             if previous.has_responded:
                 self._give_up_at, self._attempts = math.inf, 1
-            self._unreachable = None if previous.has_responded else previous.error
+            self._unreachable = previous.error
             if previous.error and (not self.can_resume(previous.error) or now >= self._give_up_at):
                 raise previous.error
             is_early = now - previous.began_at < 4 * previous.silence
@@ -234,6 +234,26 @@ class AsyncLoop(Generic[T]):
 
     def __del__(self) -> None:
         self._loop.leave()
+
+
+class Loops(Generic[T]):
+    """Begins a new loop for each `for`. If one went on after an exception, its failed item would count as processed."""
+
+    def __init__(self, begin: Callable[[], Loop[T, Any]]):
+        self._begin = begin
+
+    def __iter__(self) -> Generator[T, None, None]:
+        return iterate(self._begin())
+
+
+class AsyncLoops(Generic[T]):
+    """`Loops` for `async for`."""
+
+    def __init__(self, begin: Callable[[], Loop[T, Any]]):
+        self._begin = begin
+
+    def __aiter__(self) -> AsyncLoop[T]:
+        return AsyncLoop(self._begin())
 
 
 class LoopSource:

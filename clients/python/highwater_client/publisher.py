@@ -7,7 +7,8 @@ import threading
 import time
 import uuid
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import TypeVar
 
 from . import arguments
 from .connection import Brokers
@@ -17,6 +18,8 @@ from .processes import this_process
 from .records import Message, Stored, encode_record
 from .waiting import BLOCKING, Monitor, Style, run
 from .writer import TopicWriter
+
+T = TypeVar("T")
 
 BATCH_BYTES = 4 << 20
 # A queued record takes about so many further bytes of memory. They also keep a batch of small records below the
@@ -52,17 +55,20 @@ class Publisher:
         self._free_bytes = buffer_bytes
         # The application can fill a batch while another one is in flight.
         self._batch_bytes = min(BATCH_BYTES, buffer_bytes // 2)
+        # The calls that wait for room in the buffer, oldest first. No later call overtakes them.
+        self._blocked: collections.deque[object] = collections.deque()
         self._failed: list[Batch] = []
         self._is_closed = False
         _publishers.add(self)
 
-    def try_send(self, topic: str, record: bytes) -> SendFuture | None:
-        """Queues a record, unless the buffer is full."""
+    def try_send(self, topic: str, record: bytes, is_first: bool = False) -> SendFuture | None:
+        """Queues a record, unless the buffer is full, or other calls wait and this one is not the first."""
         size = len(record) + RECORD_OVERHEAD_BYTES
         with self._monitor.lock:
             if self._is_closed:
                 raise closed()
-            if self._free_bytes <= 0 and not isinstance(threading.current_thread(), SenderThread):
+            must_wait = self._free_bytes <= 0 or (self._blocked and not is_first)
+            if must_wait and not isinstance(threading.current_thread(), SenderThread):
                 return None
             lane = self._lane(topic)
             batch = lane.open
@@ -76,9 +82,23 @@ class Publisher:
             return SendFuture(batch, len(batch.records) - 1)
 
     async def send(self, style: Style, topic: str, record: bytes) -> SendFuture:
-        future = await style.until(self._monitor, lambda: self.try_send(topic, record))
-        assert future is not None
-        return future
+        return await self._in_turn(style, lambda: self.try_send(topic, record, is_first=True))
+
+    async def _in_turn(self, style: Style, enqueue: Callable[[], T | None]) -> T:
+        """Calls `enqueue` until it succeeds, once the earlier calls have."""
+        ticket = object()
+        with self._monitor.lock:
+            if not self._blocked and (queued := enqueue()):
+                return queued
+            self._blocked.append(ticket)
+        try:
+            queued = await style.until(self._monitor, lambda: enqueue() if self._blocked[0] is ticket else None)
+        finally:
+            with self._monitor.lock:
+                self._blocked.remove(ticket)
+                self._monitor.notify()
+        assert queued is not None
+        return queued
 
     async def publish(self, style: Style, topic: str, record: bytes) -> Stored:
         check_may_wait()
@@ -86,12 +106,11 @@ class Publisher:
             return await SendFuture(batch, 0)._result(style)
 
         def send() -> SendFuture | None:
-            if future := self.try_send(topic, record):
+            if future := self.try_send(topic, record, is_first=True):
                 future._batch.observed.add(future._index)
             return future
 
-        future = await style.until(self._monitor, send)
-        assert future is not None
+        future = await self._in_turn(style, send)
         return await future._result(style)
 
     async def publish_batch(self, style: Style, topic: str, messages: Iterable[Message]) -> list[Stored]:
@@ -108,7 +127,7 @@ class Publisher:
         batch = self._send_if_idle(topic, records) if style is BLOCKING else None
         if batch is None:
             batch = _filled_batch(arguments.text("topic", topic), records)
-            await style.until(self._monitor, lambda: self._try_enqueue(batch))
+            await self._in_turn(style, lambda: self._try_enqueue(batch))
         await SendFuture(batch, 0)._result(style)
         response = batch.outcomes[0][1]
         assert not isinstance(response, HighwaterError)
@@ -127,6 +146,10 @@ class Publisher:
             message = f"{len(failures)} of the sent records failed, the first one in topic {topic!r}: {first.message}"
             is_unknown = any(error.outcome_unknown for _, error in failures)
             raise HighwaterError(first.code, message, first.retriable, is_unknown) from first.__cause__
+
+    def is_sending(self) -> bool:
+        with self._monitor.lock:
+            return any(lane.finished < lane.created for lane in self._lanes.values())
 
     def stop_accepting(self) -> None:
         with self._monitor.lock:
@@ -163,9 +186,12 @@ class Publisher:
         lane.created += 1
 
     def _send_if_idle(self, topic: str, records: list[bytes]) -> Batch | None:
-        """Sends records on the calling thread, unless others are ahead of them. That saves two thread switches."""
+        """Sends records on the calling thread, unless others are ahead of them. That saves two thread switches.
+
+        The main thread never sends, because a signal handler that flushes would wait for the call that it interrupts.
+        """
         lane = self._lane(topic)
-        if lane.is_sending or lane.waiting:
+        if lane.is_sending or lane.waiting or self._blocked or threading.current_thread() is threading.main_thread():
             return None
         batch = _filled_batch(topic, records)
         with self._monitor.lock:
@@ -243,6 +269,9 @@ _publishers: "weakref.WeakSet[Publisher]" = weakref.WeakSet()
 def _flush_at_exit() -> None:
     for publisher in list(_publishers):
         if publisher._process == this_process():
-            # The failures are logged already.
-            with contextlib.suppress(HighwaterError):
-                run(publisher.flush(BLOCKING))
+            # The callback of a future may send further records.
+            deadline = time.monotonic() + publisher._brokers.timeout
+            while publisher.is_sending() and time.monotonic() < deadline:
+                # The failures are logged already.
+                with contextlib.suppress(HighwaterError):
+                    run(publisher.flush(BLOCKING))

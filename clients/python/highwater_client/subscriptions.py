@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import Any, TypeVar
 
 from highwater.v1 import records_pb2 as pb
@@ -11,7 +11,7 @@ from . import arguments
 from .arguments import Duration
 from .connection import Brokers
 from .errors import HighwaterError, log
-from .loops import AsyncLoop, Loop, LoopSource, iterate
+from .loops import AsyncLoop, AsyncLoops, Loop, Loops, LoopSource, iterate
 from .membership import Change, Member, MemberOptions
 from .records import DeletedRange, Partition, Record, wrap_records
 from .waiting import ASYNCIO, BLOCKING, Style, run
@@ -112,9 +112,8 @@ class _RecordLoop(MemberLoop[Record]):
 
 
 class _BatchLoop(MemberLoop[list[Record]]):
-    def __init__(self, brokers: Brokers, options: MemberOptions, max_records: int, timeout: Duration | None):
-        self._max_records = arguments.integer("max_records", max_records, 1)
-        self._timeout = arguments.optional_seconds("timeout", timeout)
+    def __init__(self, brokers: Brokers, options: MemberOptions, max_records: int, timeout: float):
+        self._max_records, self._timeout = max_records, timeout
         super().__init__(brokers, options)
 
     async def next(self, style: Style) -> list[list[Record]] | None:
@@ -132,8 +131,9 @@ class BaseSubscription(LoopSource):
     def _records(self) -> Loop[Record, Member]:
         return self._begin(_RecordLoop(self._brokers, self._options))
 
-    def _batches(self, max_records: int, timeout: Duration | None) -> Loop[list[Record], Member]:
-        return self._begin(_BatchLoop(self._brokers, self._options, max_records, timeout))
+    def _batches(self, max_records: int, timeout: Duration | None) -> Callable[[], Loop[list[Record], Member]]:
+        limits = arguments.integer("max_records", max_records, 1), arguments.optional_seconds("timeout", timeout)
+        return lambda: self._begin(_BatchLoop(self._brokers, self._options, *limits))
 
     async def _commit(self, style: Style, records: tuple[Record, ...]) -> None:
         for record in records:
@@ -153,12 +153,12 @@ class Subscription(BaseSubscription):
     def __iter__(self) -> Generator[Record, None, None]:
         return iterate(self._records())
 
-    def batches(self, max_records: int = 500, timeout: Duration | None = None) -> Generator[list[Record], None, None]:
+    def batches(self, max_records: int = 500, timeout: Duration | None = None) -> Loops[list[Record]]:
         """Yields lists of the records that have arrived. After `timeout` without a record, it yields an empty list.
 
         A batch is processed once the loop asks for the next one.
         """
-        return iterate(self._batches(max_records, timeout))
+        return Loops(self._batches(max_records, timeout))
 
     def commit(self, *records: Record) -> None:
         """Commits all records that the loop has yielded, or the partitions of `records` up to and including them.
@@ -174,9 +174,9 @@ class AsyncSubscription(BaseSubscription):
     def __aiter__(self) -> AsyncLoop[Record]:
         return AsyncLoop(self._records())
 
-    def batches(self, max_records: int = 500, timeout: Duration | None = None) -> AsyncLoop[list[Record]]:
+    def batches(self, max_records: int = 500, timeout: Duration | None = None) -> AsyncLoops[list[Record]]:
         """See `Subscription.batches`."""
-        return AsyncLoop(self._batches(max_records, timeout))
+        return AsyncLoops(self._batches(max_records, timeout))
 
     async def commit(self, *records: Record) -> None:
         """See `Subscription.commit`."""

@@ -19,6 +19,10 @@ T = TypeVar("T")
 WAIT_MAX_S = 3600.0
 
 
+class NeedsAsyncClient(TypeError):
+    """A function of the application has returned a coroutine to `Client`."""
+
+
 class Monitor:
     """A lock, and the threads and tasks that wait for a change of the state that it guards."""
 
@@ -80,6 +84,8 @@ class _Blocking(Style):
                 waiter = threading.Lock()
                 waiter.acquire()
                 monitor.threads.add(waiter)
+            if monitor.lock._is_owned():  # type: ignore[attr-defined]
+                raise RuntimeError("a signal handler can't wait for the call that it has interrupted; set a flag there")
             if not waiter.acquire(timeout=min(remaining, WAIT_MAX_S)):
                 with monitor.lock:
                     monitor.threads.discard(waiter)
@@ -87,7 +93,7 @@ class _Blocking(Style):
     async def call(self, function: Callable[[T], object], argument: T) -> None:
         if (result := function(argument)) is not None and inspect.iscoroutine(result):
             result.close()
-            raise TypeError(f"{function!r} is an async function, which needs AsyncClient instead of Client")
+            raise NeedsAsyncClient(f"{function!r} is an async function, which needs AsyncClient instead of Client")
 
     async def offload(self, function: Callable[[], T]) -> T:
         return function()

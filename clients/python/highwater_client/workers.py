@@ -14,7 +14,7 @@ from .errors import log
 from .jobs import AsyncJob, BaseJob, Job, Reject
 from .locks import Lease, WorkerOptions, WorkStream
 from .loops import AsyncLoop, Loop, LoopSource, Turns, iterate
-from .waiting import ASYNCIO, BLOCKING, Style, run
+from .waiting import ASYNCIO, BLOCKING, NeedsAsyncClient, Style, run
 
 J = TypeVar("J", bound=BaseJob)
 
@@ -72,6 +72,8 @@ class _WorkLoop(Loop[J, WorkStream]):
             while job := await self._next_job(style):
                 try:
                     await style.call(handler, job)
+                except NeedsAsyncClient:
+                    raise
                 except Reject as rejection:
                     self._finish(job, pb.WORK_DECISION_REJECT, str(rejection))
                 except Exception as failure:

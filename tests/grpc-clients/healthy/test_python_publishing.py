@@ -184,3 +184,12 @@ def test_exit_of_the_interpreter_flushes(cluster, name):
         with program(code, cluster.bootstrap, name) as sender:
             assert sender.wait(SOON_S) == 0
         assert numbers(client.read(name)) == [7]
+
+
+def test_calls_that_wait_for_the_buffer_keep_their_order(cluster, name):
+    async def publish():
+        async with highwater_client.AsyncClient(cluster.bootstrap, buffer_bytes="64KiB") as python:
+            await python.create_topic(name, 1)
+            return await asyncio.gather(*(python.publish(name, bytes(100)) for _ in range(3000)))
+
+    assert [stored.offset for stored in asyncio.run(publish())] == list(range(3000))

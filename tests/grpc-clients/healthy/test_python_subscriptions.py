@@ -241,3 +241,12 @@ def test_cancelled_waits_lose_no_record_and_break_commits(cluster, name, client)
 
     asyncio.run(asyncio.wait_for(main(), SOON_S))
     assert committed(client, name) == {0: 22}
+
+
+def test_second_loop_over_the_same_batches_gets_the_failed_batch_again(python, name):
+    fill(python, name, 10)
+    batches = python.subscribe(name, name).batches(max_records=5)
+    for _ in range(2):
+        for batch in batches:
+            assert batch[0].offset == 0
+            break
