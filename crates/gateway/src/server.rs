@@ -146,7 +146,7 @@ where
     })
 }
 
-/// Also notes the size of each request `Q`, for the budget of publish requests.
+/// A codec that notes the size of each request `Q`, for the budget of publish requests.
 struct SizedCodec<R, Q> {
     elements_max: usize,
     largest: LargestRequest,

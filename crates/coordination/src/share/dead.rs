@@ -20,7 +20,7 @@ pub struct DeadLetter {
     pub offset: Offset,
     pub delivery_count: u16,
     pub reason: DeadReason,
-    /// What the worker has said about its failure.
+    /// The reason that the worker has given for its failure.
     pub failure: Option<FailureReason>,
 }
 

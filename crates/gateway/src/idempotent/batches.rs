@@ -24,7 +24,7 @@ pub(super) struct RequestBatch {
     pub partition: PartitionId,
     /// The indexes of its records in the request.
     pub records: Vec<usize>,
-    /// Whether no other batch of the request follows in this partition.
+    /// True if this batch is the request's last one in its partition.
     pub is_last: bool,
     pub bytes: Bytes,
 }
@@ -130,7 +130,7 @@ fn encode(
     builder.build()
 }
 
-/// What a topic demands of each record. The leaders check it again.
+/// The rules of a topic for each record. The leaders check them again.
 struct RecordRules {
     partitions: usize,
     keys_required: bool,

@@ -44,7 +44,7 @@ pub(crate) struct SubscribedStream {
     group: String,
     session: Mutex<SubscriberSession>,
     committer: GroupCommitter,
-    /// It is locked before the session.
+    /// The unfinished commits. Lock this queue before the session.
     commits: watch::Sender<CommitQueue>,
     transactions: Transactions,
     /// Held from the choice of a commit's offsets until its result.

@@ -33,7 +33,7 @@ pub struct CreatedQueue {
     pub existed: bool,
     /// The topics that were asked for, sorted by name.
     pub topics: Vec<TopicName>,
-    /// Those of them that the queue did not read before.
+    /// The topics that the queue did not read before.
     pub new_topics: Vec<TopicName>,
     /// The configs that are set.
     pub configs: Configs,

@@ -98,7 +98,7 @@ async fn records_of_several_topics_and_the_offsets_take_effect_together_or_not_a
     member.result().await.unwrap();
 
     member.transact(6, ["lost".into(), vec![0; 2 << 20].into()]);
-    // It would commit the input of the failed transaction too.
+    // This commit would cover the input of the failed transaction too.
     member.ask(Request::Commit(commit(9)));
     let error = member.result().await.unwrap_err();
     assert_eq!((error.error_code(), error.outcome_unknown), (ErrorCode::RecordTooLarge, false));
