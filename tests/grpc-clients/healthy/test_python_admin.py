@@ -70,6 +70,8 @@ def test_queues(python, name):
     assert numbers(job.record for job in itertools.islice(python.work(name, name), 1)) == [1]
     assert name in python.list_queues() and name not in python.list_groups()
     until("no workers", lambda: not python.describe_queue(name).workers)
+    with pytest.raises(HighwaterError, match="^CONFLICT.*is a queue"):
+        python.delete_group(name)
     python.delete_queue(name)
     with pytest.raises(HighwaterError, match="^GROUP_ID_NOT_FOUND"):
         python.alter_queue(name, {"share.ordering": "key"})

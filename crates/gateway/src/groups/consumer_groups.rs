@@ -1,4 +1,5 @@
-//! The calls that work for consumer groups and for queues: lists, descriptions and resets.
+//! The calls that work for consumer groups and for queues: lists, descriptions and resets. Also deletes
+//! consumer groups.
 
 use highwater_client::{
     Admin, AdminError, Client, ErrorCode, GroupListing, GroupProtocol, MemberDescription, Offset, PartitionId,
@@ -31,6 +32,23 @@ pub(super) async fn describe(client: Client, group: &str) -> Result<v1::GetGroup
     Ok(response)
 }
 
+pub(super) async fn delete(client: Client, group: &str) -> Result<v1::DeleteGroupResponse, v1::Error> {
+    let admin = client.admin();
+    if is_queue(&admin, group).await.map_err(AdminError::into_error)? {
+        let message = format!("{group:?} is a queue, not a consumer group; check the name, or delete it as a queue");
+        return Err(v1::Error { retriable: false, ..v1::Error::new(ErrorCode::Conflict, message) });
+    }
+    admin.delete_group(group).await.map_err(AdminError::into_error)?;
+    Ok(v1::DeleteGroupResponse {})
+}
+
+async fn is_queue(admin: &Admin, group: &str) -> Result<bool, AdminError> {
+    match admin.describe_group(group).await {
+        Err(error) if error.code == ErrorCode::GroupIdNotFound => Ok(false),
+        found => Ok(found?.group.protocol == GroupProtocol::Share),
+    }
+}
+
 pub(super) async fn reset(
     client: Client,
     request: &v1::ResetOffsetsRequest,
@@ -57,11 +75,7 @@ async fn reset_to(
     partitions.sort();
     partitions.dedup();
     let topic_id = admin.describe_topic(topic).await?.id;
-    let is_queue = match admin.describe_group(group).await {
-        Err(error) if error.code == ErrorCode::GroupIdNotFound => false,
-        found => found?.group.protocol == GroupProtocol::Share,
-    };
-    if is_queue {
+    if is_queue(admin, group).await? {
         let current = admin.describe_queue(group).await?;
         let planned = plan_queue_reset(admin, group, topic, &current, &partitions, to).await?;
         if !request.dry_run {

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use tower::util::MapResponseLayer;
 
 use self::calls::{Calls, Effect};
-use crate::error::{IntoError as _, invalid, status};
+use crate::error::{invalid, status};
 use crate::state::GatewayState;
 
 /// The largest request, in bytes after decompression. Requests have only names, configs and numbers of partitions.
@@ -73,11 +73,7 @@ impl Groups for GroupsService {
         let caller = self.state.caller(&request);
         let group = &request.get_ref().group_id;
         caller.check_group(&[Delete], group).map_err(status)?;
-        let delete = |client: highwater_client::Client| async move {
-            client.admin().delete_group(group).await.map_err(|error| error.into_error())?;
-            Ok(v1::DeleteGroupResponse {})
-        };
-        self.calls.run(&caller, Effect::Change, delete).await
+        self.calls.run(&caller, Effect::Change, |client| consumer_groups::delete(client, group)).await
     }
 
     async fn create_queue(&self, request: Request<v1::CreateQueueRequest>) -> Reply<v1::CreateQueueResponse> {

@@ -12025,8 +12025,8 @@ pub mod groups_client {
                 .insert(GrpcMethod::new("highwater.v1.Groups", "ResetOffsets"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Deletes a group and its offsets. Fails with NON_EMPTY_GROUP while it has members, and with GROUP_ID_NOT_FOUND if
-        /// there is none. Needs Delete on the group.
+        /// Deletes a consumer group and its offsets. Fails with NON_EMPTY_GROUP while it has members, with GROUP_ID_NOT_FOUND
+        /// if there is none, and with CONFLICT if a queue has the id. Needs Delete on the group.
         pub async fn delete_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
@@ -12202,8 +12202,8 @@ pub mod groups_server {
             tonic::Response<super::ResetOffsetsResponse>,
             tonic::Status,
         >;
-        /// Deletes a group and its offsets. Fails with NON_EMPTY_GROUP while it has members, and with GROUP_ID_NOT_FOUND if
-        /// there is none. Needs Delete on the group.
+        /// Deletes a consumer group and its offsets. Fails with NON_EMPTY_GROUP while it has members, with GROUP_ID_NOT_FOUND
+        /// if there is none, and with CONFLICT if a queue has the id. Needs Delete on the group.
         async fn delete_group(
             &self,
             request: tonic::Request<super::DeleteGroupRequest>,
