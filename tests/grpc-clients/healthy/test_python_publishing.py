@@ -193,3 +193,48 @@ def test_calls_that_wait_for_the_buffer_keep_their_order(cluster, name):
             return await asyncio.gather(*(python.publish(name, bytes(100)) for _ in range(3000)))
 
     assert [stored.offset for stored in asyncio.run(publish())] == list(range(3000))
+
+
+def test_exit_of_the_interpreter_flushes_what_callbacks_send(cluster, name):
+    code = """
+import sys, highwater_client
+client = highwater_client.Client(sys.argv[1])
+
+def send(number):
+    if number < 5:
+        client.send(sys.argv[2], str(number)).add_done_callback(lambda _: send(number + 1))
+
+send(0)
+"""
+    with Client(cluster.bootstrap) as client:
+        client.create_topic(name, 1)
+        with program(code, cluster.bootstrap, name) as sender:
+            assert sender.wait(SOON_S) == 0
+        assert numbers(client.read(name)) == list(range(5))
+
+
+def test_signal_handler_can_send_and_close_during_a_publish(cluster, name):
+    code = """
+import signal, sys, threading, highwater_client
+from highwater_client.connection import Channel
+client, call = highwater_client.Client(sys.argv[1], timeout=20), Channel.call
+
+def handle(*_):
+    client.send(sys.argv[2], "1")
+    client.close()
+
+def call_and_signal(channel, service, method, *arguments):
+    if method == "Publish":
+        Channel.call = call
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+    return call(channel, service, method, *arguments)
+
+signal.signal(signal.SIGTERM, handle)
+Channel.call = call_and_signal
+assert client.publish(sys.argv[2], "0").offset == 0
+"""
+    with Client(cluster.bootstrap) as client:
+        client.create_topic(name, 1)
+        with program(code, cluster.bootstrap, name) as sender:
+            assert sender.wait(SOON_S) == 0
+        assert numbers(client.read(name)) == [0, 1]

@@ -142,3 +142,11 @@ def test_idle_timeout_waits_for_jobs_in_progress(cluster, name):
 def test_error_of_the_stream_ends_run(python, name):
     with pytest.raises(highwater_client.HighwaterError, match="^INVALID_"):
         python.work("", name).run(print, concurrency=3)
+
+
+def test_handler_that_returns_a_coroutine_ends_run_and_finishes_no_job(cluster, name):
+    with Client(cluster.bootstrap) as client:
+        fill_queue(client, name, 3)
+        with pytest.raises(TypeError, match="needs AsyncClient"):
+            client.work(name, name).run(lambda _: asyncio.sleep(0))
+        assert client.lag(name) == 3
