@@ -22,6 +22,7 @@ import confluent_kafka
 import kafka_node
 import loads
 import machine
+import python_loads
 from clients import Grpc
 from clusters import Cluster, Highwater, Kafka, LocalCluster
 from figures import as_text
@@ -53,6 +54,14 @@ TABLES = {
         "1000/s to 6, gRPC client": Load(at_rate(1_000, 6, client_type=Grpc), Highwater),
         "bulk, Rust client": Load(loads.rust_bulk, Highwater),
         "bulk, gRPC client": Load(partial(loads.bulk, client_type=Grpc), Highwater),
+    },
+    "Python": {
+        "Python: publish": Load(partial(python_loads.publish, threads=1)),
+        "Python: publish, 16 threads": Load(partial(python_loads.publish, threads=16)),
+        "Python: publish, 16 tasks": Load(partial(python_loads.publish_in_tasks, tasks=16), Highwater),
+        "Python: send": Load(python_loads.send),
+        "Python: subscribe": Load(python_loads.subscribe),
+        "Python: work": Load(python_loads.work),
     },
     "Groups and queues": {"rebalance": Load(loads.rebalance), "queue": Load(loads.queue, Highwater)},
     "Idle": {"idle": Load(loads.idle, LocalCluster)},
