@@ -141,8 +141,8 @@ fn fetched_batches_of_one_user_share_a_budget() {
     assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
 }
 
-/// Starts one worker for each of `count` queues at once. Returns the memory until each has got a record.
-fn take_one_record_from_each_queue(node: &TestNode, topic: &'static str, count: u32) -> usize {
+/// Starts one worker for each of `count` queues on [`LARGE`] at once. Returns the memory until each has a record.
+fn take_one_record_from_each_queue(node: &TestNode, count: u32) -> usize {
     let admin = node.connect().admin();
     let work = |queue: u32| {
         let mut client = RecordsClient::new(grpc::connect(node)).max_decoding_message_size(usize::MAX);
@@ -151,7 +151,7 @@ fn take_one_record_from_each_queue(node: &TestNode, topic: &'static str, count: 
             let group_id = format!("queue-{queue}");
             let from_start = GroupAlteration::new().set("share.auto.offset.reset", "earliest");
             admin.alter_group_configs(&group_id, from_start).await.unwrap();
-            let join = v1::WorkJoin { group_id, topics: vec![topic.to_owned()], ..Default::default() };
+            let join = v1::WorkJoin { group_id, topics: vec![LARGE.to_owned()], ..Default::default() };
             let join = v1::WorkRequest { request: Some(v1::work_request::Request::Join(join)) };
             let requests = stream::iter([join]).chain(stream::pending());
             let mut responses = client.work(requests).await.unwrap().into_inner();
@@ -165,26 +165,32 @@ fn take_one_record_from_each_queue(node: &TestNode, topic: &'static str, count: 
 
 #[test]
 fn workers_of_one_user_share_a_budget() {
-    /// The leader of the queues has a cache of 128 MiB, and the state of 3,072 share partitions. Without a budget, the
-    /// workers would add 384 MiB for their records and responses.
-    const WITH_CACHE_MAX: usize = 300 << 20;
-    let node = node_with_batches();
-    let peak = take_one_record_from_each_queue(&node, NAME, 48);
+    /// The leader of the queues has a cache of 128 MiB. Without a budget, the workers would add 384 MiB for their
+    /// records and responses.
+    const WITH_CACHE_MAX: usize = (128 << 20) + MEMORY_MAX;
+    let node = with_large_record(TestNode::start(Permissions::All), Compression::Zstd, 4 << 20);
+    let peak = take_one_record_from_each_queue(&node, 48);
     assert!(peak <= WITH_CACHE_MAX, "{} MiB", peak >> 20);
+}
+
+/// Creates the topic [`LARGE`] with one record. It has one partition, because each queue checks each of its partitions
+/// at the coordinator every few seconds, and thousands of these calls would saturate a debug build.
+fn with_large_record(mut node: TestNode, compression: Compression, bytes: usize) -> TestNode {
+    let admin = node.connect().admin();
+    let topic = NewTopic::new(LARGE, 1, 1).config("max.message.bytes", "8000000");
+    node.topic_id = node.serve(async move { admin.create_topic(topic).await }).0.unwrap().id;
+    produce(&node, 1, compression, &[&vec![0; bytes]]);
+    node
 }
 
 /// Starts a node whose topic [`LARGE`] has one record, which is larger than the gateway's budget.
 fn node_with_large_record() -> TestNode {
-    let mut node = TestNode::start_with(Permissions::All, |broker| {
+    let node = TestNode::start_with(Permissions::All, |broker| {
         broker.gateway.read_bytes_max = 4 << 20;
         broker.limits.share_batch_bytes_max = 4 << 20;
         broker.limits.large_batch_bytes_max = 4 << 20;
     });
-    let admin = node.connect().admin();
-    let topic = NewTopic::new(LARGE, 1, 1).config("max.message.bytes", "8000000");
-    node.topic_id = node.serve(async move { admin.create_topic(topic).await }).0.unwrap().id;
-    produce(&node, 1, Compression::None, &[&vec![0; 6 << 20]]);
-    node
+    with_large_record(node, Compression::None, 6 << 20)
 }
 
 #[test]
@@ -205,7 +211,7 @@ fn readers_that_begin_together_at_a_large_record_get_it_in_turns() {
 
 #[test]
 fn workers_that_begin_together_at_a_large_record_get_it_in_turns() {
-    let peak = take_one_record_from_each_queue(&node_with_large_record(), LARGE, 30);
+    let peak = take_one_record_from_each_queue(&node_with_large_record(), 30);
     assert!(peak <= MEMORY_MAX, "{} MiB", peak >> 20);
 }
 
