@@ -66,7 +66,10 @@ class WorkStream(Stream):
         # Whether the application wants no further records.
         self.is_draining = False
         request = pb.WorkRequest(join=options.join)
-        request.join.credit = self._credit
+        # Without stated credit, a decision also asks for the next record, and the leader stores both in one write.
+        self._states_credit = self._window > 1
+        if self._states_credit:
+            request.join.credit = self._credit
         self.send(request)
 
     def handle(self, data: bytes) -> None:
@@ -154,7 +157,7 @@ class WorkStream(Stream):
             self._acknowledge(self._accepted, pb.WORK_DECISION_ACCEPT)
             self._accepted = []
         missing = self._window - self._credit - len(self._held)
-        if missing > 0 and not self.is_draining and not self.has_ended:
+        if missing > 0 and self._states_credit and not self.is_draining and not self.has_ended:
             self._credit += missing
             self.send(pb.WorkRequest(credit=pb.WorkCredit(records=missing)))
 
