@@ -2,6 +2,7 @@
 
 import collections
 import math
+import operator
 import time
 from dataclasses import dataclass
 
@@ -15,6 +16,8 @@ from .waiting import Monitor
 FIRST_PREFETCH = 16
 # The broker keeps 1,024 bytes of a reason.
 REASON_CHARACTERS_MAX = 1024
+
+_has_error = operator.methodcaller("HasField", "error")
 
 
 @dataclass(frozen=True)
@@ -61,6 +64,8 @@ class WorkStream(Stream):
         # The accepted deliveries whose acknowledgement is not sent yet.
         self._accepted: list[int] = []
         self._confirmations: dict[tuple[int, int], Confirmation] = {}
+        # The number of renewals without a result.
+        self._renewals = 0
         self._credit = self._window = concurrency + min(options.prefetch, FIRST_PREFETCH)
         self._taken_at = time.monotonic()
         # Whether the application wants no further records.
@@ -88,7 +93,9 @@ class WorkStream(Stream):
 
     def _handle_results(self, response: pb.WorkResponse, now: float) -> None:
         failures = []
-        for result in response.results:
+        # Most results are those of acceptances that have succeeded, and that nobody waits for.
+        is_awaited = self._confirmations or self._renewals
+        for result in response.results if is_awaited else filter(_has_error, response.results):
             error = from_wire(result.error) if result.HasField("error") else None
             if result.decision == pb.WORK_DECISION_RENEW:
                 self._handle_renewal(result.delivery_id, error, now)
@@ -101,6 +108,7 @@ class WorkStream(Stream):
             log.warning(message, len(failures), failures[0].message)
 
     def _handle_renewal(self, delivery_id: int, error: HighwaterError | None, now: float) -> None:
+        self._renewals -= 1
         if lease := self._held.get(delivery_id):
             duration = lease.delivery.lock_duration_ms / 1000
             if error is None:
@@ -151,6 +159,7 @@ class WorkStream(Stream):
         if not self.has_ended and not self.is_leaving:
             acknowledge = pb.WorkAcknowledge(delivery_ids=ids, decision=decision, delay_ms=delay_ms, reason=reason)
             self.send(pb.WorkRequest(acknowledge=acknowledge))
+            self._renewals += len(ids) if decision == pb.WORK_DECISION_RENEW else 0
 
     def _flush(self) -> None:
         if self._accepted:

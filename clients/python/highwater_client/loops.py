@@ -9,7 +9,7 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Any, Generic, TypeVar
 
 from .connection import SILENCE_MAX_S, SILENCE_S, Brokers, Channel
@@ -47,8 +47,11 @@ class Loop(Generic[T, S]):
         self._attempts = self._silences = 0
         _open_loops.add(self)
 
-    async def next(self, style: Style) -> Sequence[T] | None:
-        """Finishes the items that the cursor has passed, and returns further ones, or None at the end."""
+    async def next(self, style: Style) -> Iterable[T] | None:
+        """Finishes the items that the cursor has passed, and returns further ones, or None at the end.
+
+        The caller takes an item only when the application asks for it.
+        """
         raise NotImplementedError
 
     def new_stream(self, previous: S | None) -> S | None:
@@ -199,7 +202,7 @@ class AsyncLoop(Generic[T]):
 
     def __init__(self, loop: Loop[T, Any]):
         self._loop, self._cursor, self._turns = loop, loop.cursor, Turns()
-        self._items: Sequence[T] = ()
+        self._items: Iterator[T] = iter(())
         self._has_ended = False
 
     def __aiter__(self) -> "AsyncLoop[T]":
@@ -207,13 +210,15 @@ class AsyncLoop(Generic[T]):
 
     async def __anext__(self) -> T:
         cursor = self._cursor
-        if cursor.is_interrupted or cursor.position >= len(self._items):
+        item = None if cursor.is_interrupted else next(self._items, None)
+        while item is None:
             await self._refill()
+            item = next(self._items, None)
         cursor.position += 1
-        return self._items[cursor.position - 1]
+        return item
 
     async def _refill(self) -> None:
-        self._items = ()
+        self._items = iter(())
         if self._has_ended:
             raise StopAsyncIteration
         try:
@@ -225,7 +230,7 @@ class AsyncLoop(Generic[T]):
         if items is None:
             await self.aclose()
             raise StopAsyncIteration
-        self._items, self._cursor.position = items, 0
+        self._items, self._cursor.position = iter(items), 0
 
     async def aclose(self) -> None:
         """Ends the loop as `break` does, and waits until it has left its group."""

@@ -3,7 +3,8 @@
 import asyncio
 import inspect
 import threading
-from collections.abc import Awaitable, Callable, Generator
+import time
+from collections.abc import Awaitable, Callable, Generator, Iterator
 from typing import TypeVar
 
 from highwater.v1 import records_pb2 as pb
@@ -13,7 +14,7 @@ from .connection import Brokers
 from .errors import log
 from .jobs import AsyncJob, BaseJob, Job, Reject
 from .locks import Lease, WorkerOptions, WorkStream
-from .loops import AsyncLoop, Loop, LoopSource, Turns, iterate
+from .loops import TASK_TURN_S, AsyncLoop, Loop, LoopSource, Turns, iterate
 from .waiting import ASYNCIO, BLOCKING, NeedsAsyncClient, Style, run
 
 J = TypeVar("J", bound=BaseJob)
@@ -57,13 +58,30 @@ class _WorkLoop(Loop[J, WorkStream]):
         self.note_activity()
         self._in_progress.discard(job._lease)
 
-    async def next(self, style: Style) -> list[J] | None:
+    async def next(self, style: Style) -> Iterator[J] | None:
         self.check_process()
         if self._current:
             self._finish(self._current, pb.WORK_DECISION_ACCEPT)
             self._current = None
         self._current = await self._next_job(style)
-        return [self._current] if self._current else None
+        return self._with_prefetched(self._current) if self._current else None
+
+    def _with_prefetched(self, job: J) -> Iterator[J]:
+        """Yields `job`, and for a short time those that wait behind it. That spares each of them a call of `next`."""
+        stream, lock, turn_ends_at = job._stream, self.monitor.lock, time.monotonic() + TASK_TURN_S
+        while True:
+            yield job
+            if self.is_inherited():
+                return
+            with lock:
+                if self.is_stopped:
+                    return
+                if job._lease.decision is None:
+                    stream.decide(job._lease, pb.WORK_DECISION_ACCEPT)
+                self._in_progress.discard(job._lease)
+                if time.monotonic() >= turn_ends_at or (following := self._take(stream)) is None:
+                    return
+                job = self._current = following
 
     async def serve(self, style: Style, handler: Callable[[J], object]) -> None:
         """Runs one job after the other. If it raises, the others that serve this loop stop after their jobs."""
