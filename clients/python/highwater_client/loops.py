@@ -121,7 +121,10 @@ class Loop(Generic[T, S]):
             if self.is_busy():
                 self._idle_at = time.monotonic() + max(self._idle_timeout, 0.1)
             elif self._unreachable and self.stream and not self.stream.has_responded:
-                raise self._unreachable
+                if self._attempts > 1:
+                    raise self._unreachable
+                # A broker without records may first respond with a heartbeat, so one failure does not prove an outage.
+                self._idle_at = time.monotonic() + 0.1
             else:
                 self.stop()
 
@@ -203,7 +206,7 @@ class AsyncLoop(Generic[T]):
     def __init__(self, loop: Loop[T, Any]):
         self._loop, self._cursor, self._turns = loop, loop.cursor, Turns()
         self._items: Iterator[T] = iter(())
-        self._has_ended = False
+        self._has_ended = self._is_waiting = False
 
     def __aiter__(self) -> "AsyncLoop[T]":
         return self
@@ -217,16 +220,32 @@ class AsyncLoop(Generic[T]):
         cursor.position += 1
         return item
 
+    async def _reject_second_wait(self) -> None:
+        """A second wait would replace the items that the first one gets, and they would be committed unprocessed."""
+        items = self._items
+        # A wait that has just been cancelled ends during this turn of the event loop.
+        await asyncio.sleep(0)
+        if self._is_waiting or self._items is not items:
+            raise RuntimeError(
+                "another task already waits for the next item of this iterator; give each task a loop of its own, "
+                "or use a worker's `run(handler, concurrency=N)`"
+            )
+
     async def _refill(self) -> None:
+        if self._is_waiting:
+            await self._reject_second_wait()
         self._items = iter(())
         if self._has_ended:
             raise StopAsyncIteration
+        self._is_waiting = True
         try:
             await self._turns.share()
             items = await self._loop.next(ASYNCIO)
         except Exception:
             await self.aclose()
             raise
+        finally:
+            self._is_waiting = False
         if items is None:
             await self.aclose()
             raise StopAsyncIteration

@@ -235,6 +235,8 @@ def test_cancelled_waits_lose_no_record_and_break_commits(cluster, name, client)
                     seen.append(waiting.result())
             assert numbers(seen) == list(range(20))
             await records.aclose()
+            for number in range(cancellations, 25):
+                await python.send(name, str(number))
             async for record in python.subscribe(name, name):
                 if record.offset == 22:
                     break
@@ -250,3 +252,27 @@ def test_second_loop_over_the_same_batches_gets_the_failed_batch_again(python, n
         for batch in batches:
             assert batch[0].offset == 0
             break
+
+
+def test_second_task_that_waits_on_an_iterator_is_rejected_and_no_record_is_skipped(cluster, name):
+    async def collect(records):
+        return numbers([record async for record in records])
+
+    async def main():
+        async with AsyncClient(cluster.bootstrap) as client:
+            fill(client, name, 500)
+            records = aiter(client.subscribe(name, name, idle_timeout=3))
+            # A wait that is cancelled, but has not ended yet, does not count as a second one.
+            cancelled = asyncio.create_task(collect(records))
+            for _ in range(2):
+                await asyncio.sleep(0)
+            cancelled.cancel()
+            assert numbers([await anext(records)]) == [0]
+            await records.aclose()
+
+            records = aiter(client.subscribe(name, name, idle_timeout=3))
+            return await asyncio.gather(collect(records), collect(records), return_exceptions=True)
+
+    first, second = asyncio.run(asyncio.wait_for(main(), SOON_S))
+    assert isinstance(second, RuntimeError)
+    assert first == list(range(500))

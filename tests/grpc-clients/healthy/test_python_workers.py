@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from cluster import SOON_S, until
+from cluster import SOON_S, reserve_ports, until
 from generated import highwater_client
 from styles import fill, numbers
 
@@ -137,6 +137,14 @@ def test_idle_timeout_waits_for_jobs_in_progress(cluster, name):
         worker = client.work(name, name, idle_timeout=3)
         worker.run(handle, concurrency=2)
         assert numbers(seen) == [0, 1]
+
+
+def test_idle_timeout_right_after_a_failover_is_not_an_error(python, name):
+    fill_queue(python, name, 0)
+    worker = python.work(name, name, idle_timeout=1)
+    # The worker begins at a broker that is down. The next one has no job, so it is silent until its first heartbeat.
+    python._brokers._addresses.insert(0, f"127.0.0.1:{reserve_ports()}")
+    assert list(worker) == []
 
 
 def test_error_of_the_stream_ends_run(python, name):
