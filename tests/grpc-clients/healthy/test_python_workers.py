@@ -2,6 +2,7 @@
 
 import asyncio
 import collections
+import functools
 import itertools
 import threading
 
@@ -158,3 +159,19 @@ def test_handler_that_returns_a_coroutine_ends_run_and_finishes_no_job(cluster, 
         with pytest.raises(TypeError, match="needs AsyncClient"):
             client.work(name, name).run(lambda _: asyncio.sleep(0))
         assert client.lag(name) == 3
+
+
+def test_decision_on_a_job_of_a_deleted_topic_fails_with_that_cause(python, name):
+    def is_known_as_deleted(job):
+        try:
+            job.renew()
+        except highwater_client.HighwaterError as error:
+            return "was deleted" in error.message
+
+    fill_queue(python, name, 1)
+    for job in python.work(name, name):
+        python.delete_topic(name)
+        until("the worker's broker knows", functools.partial(is_known_as_deleted, job))
+        with pytest.raises(highwater_client.HighwaterError, match="^UNKNOWN_TOPIC.*was deleted"):
+            job.accept()
+        break

@@ -65,6 +65,8 @@ pub(super) enum Arrival {
 pub(super) struct Partition {
     pub topic: TopicName,
     pub is_assigned: bool,
+    /// The metadata has had the topic, and no longer has it.
+    pub is_deleted: bool,
     leader: Option<BrokerId>,
     leader_epoch: LeaderEpoch,
     leader_since: Instant,
@@ -91,6 +93,7 @@ impl Partition {
         Self {
             topic,
             is_assigned: true,
+            is_deleted: false,
             leader: None,
             leader_epoch: LeaderEpoch::NONE,
             leader_since: now,
@@ -231,12 +234,17 @@ impl Partition {
         self.waiting.push(Ack { decision, decided_at: now, goes_alone: false, may_be_applied: false });
     }
 
-    /// Fails the acknowledgements that have had no result for `timeout`, and are not in flight.
+    /// Fails the acknowledgements that are not in flight, after `timeout` or once the topic is deleted.
     pub fn time_out_acks(&mut self, timeout: Duration, now: Instant) {
-        let overdue: Vec<_> = self.waiting.extract_if(.., |ack| now - ack.decided_at >= timeout).collect();
+        let is_overdue = |ack: &mut Ack| self.is_deleted || now - ack.decided_at >= timeout;
+        let overdue: Vec<_> = self.waiting.extract_if(.., is_overdue).collect();
         for ack in overdue {
-            let message = format!("no leader of the partition has stored it within {timeout:?}");
-            self.fail(ack, AcknowledgeError::new(ErrorCode::RequestTimedOut, message));
+            let (code, message) = if self.is_deleted {
+                (ErrorCode::UnknownTopic, format!("topic {:?} was deleted", self.topic.as_str()))
+            } else {
+                (ErrorCode::RequestTimedOut, format!("no leader of the partition has stored it within {timeout:?}"))
+            };
+            self.fail(ack, AcknowledgeError::new(code, message));
         }
     }
 

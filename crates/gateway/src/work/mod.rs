@@ -16,7 +16,7 @@ use highwater_client::{QueueConfig, QueueDelivery, QueueWorker};
 use highwater_proto::{error_from_status, v1};
 use highwater_security::QuotaKey;
 use tokio::sync::mpsc::Permit;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Status, Streaming};
 use v1::work_request::Request;
 
@@ -87,12 +87,19 @@ pub(crate) async fn work(
         }
     };
     let finish = async {
-        match last {
-            LastRequest::Leave => {
-                stream.deliveries.refund_all();
-                worker.close().await;
+        let end_worker = async {
+            match last {
+                LastRequest::Leave => {
+                    stream.deliveries.refund_all();
+                    worker.close().await;
+                }
+                LastRequest::HalfClose => worker.disconnect().await,
             }
-            LastRequest::HalfClose => worker.disconnect().await,
+        };
+        tokio::select! {
+            biased;
+            () = end_worker => {}
+            never = send_heartbeats(&responses) => never,
         }
         stream.send_last_results().await;
     };
@@ -238,6 +245,16 @@ impl WorkStream<'_> {
             if self.responses.send(v1::WorkResponse { results, ..Default::default() }).await.is_err() {
                 return;
             }
+        }
+    }
+}
+
+/// Keeps a client from taking the wait for a partition's leader for a frozen broker.
+async fn send_heartbeats(responses: &Responses<v1::WorkResponse>) -> ! {
+    loop {
+        sleep(HEARTBEAT_INTERVAL).await;
+        if let Some(room) = responses.try_reserve() {
+            room.send(v1::WorkResponse::default());
         }
     }
 }

@@ -146,6 +146,15 @@ async fn leaving_refunds_the_records_without_a_decision() {
 }
 
 #[tokio::test]
+async fn a_worker_that_leaves_gets_heartbeats_while_the_leader_is_slow() {
+    let test = TestGateway::new(1).await;
+    let mut worker = Worker::with_two_records(&test, 2).await;
+    worker.ask(Request::Leave(v1::WorkLeave::default()));
+    let _unanswered = test.fake.share_call().await;
+    assert_eq!(soon(worker.responses.message()).await.unwrap(), Some(v1::WorkResponse::default()));
+}
+
+#[tokio::test]
 async fn a_stream_that_ends_without_leaving_releases_nothing() {
     for is_half_close in [false, true] {
         let test = TestGateway::new(1).await;

@@ -157,6 +157,7 @@ impl Driver {
         }
         for (id, partition) in &mut self.partitions {
             partition.is_assigned = assigned.contains(id);
+            partition.is_deleted = !topics.contains_key(&id.topic);
             match topics.get(&id.topic).and_then(|topic| topic.partition(id.partition)) {
                 Some(known) => partition.set_leader(known.leader, known.leader_epoch, now),
                 None => partition.set_leader(None, LeaderEpoch::NONE, now),
