@@ -96,6 +96,26 @@ def stuck_consumers_of_large_records(node, topic):
     stuck_consumers(node, topic, 20_000_000, 120)
 
 
+def pipelining_producers(node, topic):
+    """Producers that send their second large request before the first one has its response."""
+    create_topic(node, topic, 1)
+    topics = [{"Name": topic, "PartitionData": [{"Index": 0, "Records": batch_of(900_000)}]}]
+    request = wire.request("Produce", 7, {"Acks": -1, "TimeoutMs": 120_000, "TopicData": topics})
+    connections = []
+    for _ in range(700):
+        connections.append(wire.Connection(node.kafka))
+        ask(connections[-1], "ApiVersions", 0, {})
+
+    def write(number):
+        with connections[number].socket as socket:
+            socket.settimeout(240)
+            socket.sendall(request)
+            socket.sendall(request)
+            assert socket.recv(1)
+
+    in_parallel(write, len(connections))
+
+
 def consumers_of_large_records(node, topic):
     """Consumers that begin together at an old record. Each of them must get it."""
     fill(node, topic, 1, 10_000_000, 100 * MIB)
@@ -198,6 +218,7 @@ LOADS = [
     stuck_consumers_of_small_records,
     stuck_consumers_of_large_records,
     consumers_of_large_records,
+    pipelining_producers,
     publishers_of_tiny_records,
     slow_readers,
     readers_of_large_records,

@@ -215,8 +215,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 }
             };
             let arrived = self.buffer.len();
-            self.buffer.reserve(wanted.max(arrived + STEP_BYTES_MIN) - arrived);
-            if self.io.read_buf(&mut self.buffer).await? == 0 {
+            let step = wanted.max(arrived + STEP_BYTES_MIN) - arrived;
+            self.buffer.reserve(step);
+            // The buffer may have more room than the budget has granted.
+            if self.io.read_buf(&mut (&mut self.buffer).limit(step)).await? == 0 {
                 return if self.buffer.is_empty() { Ok(None) } else { Err(FrameError::Truncated) };
             }
             self.last_progress = Instant::now();
@@ -269,9 +271,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     fn take_frame(&mut self, length: usize) -> Option<Frame> {
         self.buffer.advance(LENGTH_BYTES);
         let frame = self.buffer.split_to(length).freeze();
-        if self.buffer.is_empty() && length > STEP_BYTES_MIN {
+        if length > STEP_BYTES_MIN {
             // A large frame keeps the memory of the buffer for itself. The next frame gets a new buffer.
-            self.buffer = BytesMut::new();
+            self.buffer = BytesMut::from(&self.buffer[..]);
         }
         self.previous_length = length;
         self.share.held.complete();
@@ -363,6 +365,18 @@ mod tests {
         let mut reader = reader(theirs, &budget);
         let read = tokio::time::timeout(Duration::from_secs(1), reader.next()).await.expect("the frame does not wait");
         assert_eq!(read.unwrap().unwrap().rest.len(), 3 * BUDGET - FIXED_HEADER_BYTES);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_start_of_the_next_frame_does_not_keep_a_large_frame_in_memory() {
+        let (mut ours, theirs) = duplex(8 << 20);
+        ours.write_all(&frame(900_000).repeat(3)).await.unwrap();
+        let mut reader = reader(theirs, &Budget::new(BUDGET));
+        for _ in 0..3 {
+            let rest = reader.next().await.unwrap().unwrap().rest;
+            assert_eq!(rest.len(), 900_000 - FIXED_HEADER_BYTES);
+            assert!(rest.is_unique() && reader.buffer.capacity() <= STEP_BYTES_MIN);
+        }
     }
 
     /// Returns `count` connections. Each has received `sent` bytes of a frame twice that size.
