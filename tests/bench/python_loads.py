@@ -105,21 +105,26 @@ def publish_in_tasks(cluster: Cluster, seconds: float, tasks: int) -> Figures:
         asyncio.run(client.close())
 
 
-def produce(cluster: Cluster, topic: str, value: bytes, count: int, **config: object) -> int:
+def bulk_writer(cluster: Cluster, topic: str, value: bytes, count: int, **config: object) -> Callable[[], int]:
+    """Returns a function that writes so many records with confluent-kafka, and flushes."""
     errors: list[object] = []
     reports = {"delivery.report.only.error": True, "on_delivery": lambda error, _: errors.append(error)}
     producer = new_producer(cluster.config, **{"linger.ms": 5, "queue.buffering.max.messages": 0} | reports | config)
-    for _ in range(count):
-        producer.produce(topic, value)
-    flush(producer, errors)
-    return count
+
+    def write() -> int:
+        for _ in range(count):
+            producer.produce(topic, value)
+        flush(producer, errors)
+        return count
+
+    return write
 
 
 def send(cluster: Cluster, seconds: float) -> Figures:
     """Writes without waiting for each record, and flushes."""
     topic, count = cluster.create_topic(PARTITIONS), int(seconds * BACKLOG_PER_S)
     if not isinstance(cluster, Highwater):
-        return second_run(cluster, lambda: produce(cluster, topic, PADDING, count))
+        return second_run(cluster, bulk_writer(cluster, topic, PADDING, count))
 
     def run() -> int:
         for _ in range(count):
@@ -134,7 +139,7 @@ def send(cluster: Cluster, seconds: float) -> Figures:
 def subscribe(cluster: Cluster, seconds: float) -> Figures:
     """The only member of a group reads a backlog record by record, with automatic commits."""
     topic, count = cluster.create_topic(PARTITIONS), int(seconds * BACKLOG_PER_S)
-    produce(cluster, topic, PADDING, 2 * count)
+    bulk_writer(cluster, topic, PADDING, 2 * count)()
     if isinstance(cluster, Highwater):
         with highwater_client.Client(cluster.bootstrap) as client:
             records = iter(client.subscribe(topic, topic))
@@ -148,7 +153,7 @@ def subscribe(cluster: Cluster, seconds: float) -> Figures:
 def work(cluster: Cluster, seconds: float) -> Figures:
     """One worker takes a backlog of small records from one partition, and accepts each."""
     topic, count = cluster.create_topic(1), int(seconds * JOBS_PER_S)
-    produce(cluster, topic, JOB, 2 * count + 2 * PREFETCH, **{"batch.num.messages": 100})
+    bulk_writer(cluster, topic, JOB, 2 * count + 2 * PREFETCH, **{"batch.num.messages": 100})()
     start = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
     group = ConfigResource(ResourceType.GROUP, topic, incremental_configs=[start])
     cluster.admin.incremental_alter_configs([group])[group].result(TIMEOUT_S)
