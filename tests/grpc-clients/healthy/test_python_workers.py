@@ -175,3 +175,20 @@ def test_decision_on_a_job_of_a_deleted_topic_fails_with_that_cause(python, name
         with pytest.raises(highwater_client.HighwaterError, match="^UNKNOWN_TOPIC.*was deleted"):
             job.accept()
         break
+
+
+def test_worker_without_prefetch_sends_one_request_for_each_job(python, name, monkeypatch):
+    fill_queue(python, name, 3)
+    stream, kinds = highwater_client.locks.WorkStream, []
+    send = stream.send
+
+    def note_and_send(self, request):
+        kinds.append(request.WhichOneof("request"))
+        send(self, request)
+
+    monkeypatch.setattr(stream, "send", note_and_send)
+    worker = python.work(name, name)
+    for job in worker:
+        if job.record.offset == 2:
+            worker.stop()
+    assert kinds == ["join", "acknowledge", "acknowledge", "acknowledge", "leave"]
