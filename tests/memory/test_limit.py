@@ -7,15 +7,37 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import grpc_loads
+import kafka_loads
 import pytest
-from loads import LOADS, MIB, ask, batch_of, commit, create_topic, fetch_request, in_parallel, produce
-from loads import wait_for_coordinators
+from clients import MIB, ask, batch_of, commit, create_topic, fetch_request, in_parallel, produce, wait_for_coordinators
 
 import cgroups
 import wire
 from cluster import Node, reserve_ports, until
 
 resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+
+LOADS = [
+    kafka_loads.stuck_consumers_of_small_records,
+    kafka_loads.stuck_consumers_of_large_records,
+    kafka_loads.consumers_of_large_records,
+    kafka_loads.pipelining_producers,
+    kafka_loads.searches_by_time,
+    kafka_loads.waiting_consumers_of_many_partitions,
+    grpc_loads.publishers_of_tiny_records,
+    grpc_loads.slow_readers,
+    grpc_loads.readers_of_large_records,
+    grpc_loads.slow_workers,
+    grpc_loads.workers_of_large_records,
+    grpc_loads.readers_of_many_partitions,
+    grpc_loads.subscribers_of_many_partitions,
+    grpc_loads.workers_of_many_partitions,
+    grpc_loads.publishers_with_ids,
+    kafka_loads.large_offsets,
+]
+# These take all connections of a small broker, so that no other load could begin beside them.
+FLOODS = [kafka_loads.thousands_of_stuck_consumers, grpc_loads.thousands_of_publishers_of_large_records]
 
 
 @pytest.fixture
@@ -33,6 +55,7 @@ def node(binary, tmp_path, limit_mib):
         broker={"listen": f"127.0.0.1:{port}"},
     )
     node.launcher = cgroups.launcher([group])
+    node.has_other_loads = False
     node.start()
     try:
         until("the server is ready", node.is_ready)
@@ -74,13 +97,14 @@ def modest_client(node):
 @pytest.mark.parametrize("limit_mib", [512, 2048])
 def test_each_load_fits(node):
     with modest_client(node):
-        for load in LOADS:
+        for load in FLOODS + LOADS:
             load(node, load.__name__)
             print(f"{load.__name__}: peak so far {node.resident_bytes(most=True) // MIB} MiB")
 
 
 @pytest.mark.parametrize("limit_mib", [512, 2048])
 def test_all_loads_at_once_fit(node):
+    node.has_other_loads = True
     with modest_client(node):
         in_parallel(lambda number: LOADS[number](node, LOADS[number].__name__), len(LOADS))
 
@@ -88,7 +112,7 @@ def test_all_loads_at_once_fit(node):
 @pytest.mark.parametrize("limit_mib", [2048])
 def test_freed_memory_returns_to_the_system(node):
     idle = node.resident_bytes()
-    LOADS[0](node, "t")
+    kafka_loads.stuck_consumers_of_small_records(node, "t")
     gained = node.resident_bytes(most=True) - idle
     assert gained > 100 * MIB
     until("less than half is left", lambda: node.resident_bytes() < idle + gained / 2, within_s=60, pause_s=1)

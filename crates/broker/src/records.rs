@@ -2,7 +2,7 @@
 //! [`fetch`](crate::fetch) have the two large ones.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use highwater_limits::{FairBytes, FairLimiter};
 use highwater_replica::partition::{Partition, PartitionError};
@@ -14,10 +14,6 @@ use highwater_types::TopicPartition;
 use tokio::sync::Semaphore;
 
 use crate::access::{AccessControl, Caller};
-
-/// The largest number of partitions in the fetch sets that all connections and streams keep between requests. Each
-/// takes about 250 bytes. Fetch sessions have a limit of their own.
-pub(crate) const KEPT_PARTITIONS_MAX: usize = 400_000;
 
 /// Checks what a caller may do, and passes its requests for records to the partitions.
 pub struct RecordRequests {
@@ -35,8 +31,11 @@ pub struct RecordRequests {
     /// Gives out the turn to check a batch that decompresses to a large size. Only one is checked at a time, whatever
     /// clients send (T47). Each user has at most one batch in the queue.
     pub(crate) large_batches: FairLimiter<ShareOwner>,
-    /// Has a permit for each of [`KEPT_PARTITIONS_MAX`].
+    /// Limits the partitions in the fetch sets that all connections and streams keep between requests.
     pub(crate) kept_partitions: Arc<Semaphore>,
+    kept_partitions_max: usize,
+    /// The number of partitions in the fetch sessions of Kafka's protocol, which have the same limit again.
+    pub session_partitions: Arc<AtomicUsize>,
     /// The number of fetch streams and Kafka connections so far.
     readers: AtomicU64,
 }
@@ -58,9 +57,17 @@ impl RecordRequests {
             large_batch_memory: FairBytes::new(limits.large_batch_bytes_max),
             decompressed_bytes_max: limits.decompressed_bytes_max,
             large_batches: FairLimiter::new(1, 1),
-            kept_partitions: Arc::new(Semaphore::new(KEPT_PARTITIONS_MAX)),
+            kept_partitions: Arc::new(Semaphore::new(limits.fetch_partitions_max)),
+            kept_partitions_max: limits.fetch_partitions_max,
+            session_partitions: Arc::default(),
             readers: AtomicU64::new(0),
         }
+    }
+
+    /// Returns the number of partitions that this broker keeps for the next fetches of consumers.
+    pub(crate) fn count_kept_partitions(&self) -> usize {
+        let in_sets = self.kept_partitions_max - self.kept_partitions.available_permits();
+        in_sets + self.session_partitions.load(Ordering::Relaxed)
     }
 
     /// Returns whether slow requests are traced.

@@ -14,7 +14,7 @@ use highwater_coordination::{group, transaction};
 use highwater_diagnostics::{Severity, find};
 use highwater_metrics::{Page, families as f};
 use highwater_replica::{Partitions, ReplicaMetrics, Throttles, TopicCounters, Topics};
-use highwater_transport::{ClientBudgets, ConnectionMetrics, TooSlow};
+use highwater_transport::{ConnectionLimiter, TooSlow};
 use highwater_types::{ErrorCode, GROUPS_TOPIC, TRANSACTIONS_TOPIC, TimestampMs, TopicId};
 
 use self::groups::{GroupTopics, Progress};
@@ -39,10 +39,9 @@ pub struct BrokerScrape {
     pub(crate) partitions: Arc<Partitions>,
     pub(crate) throttles: Arc<Throttles>,
     pub(crate) records: Arc<RecordRequests>,
-    pub(crate) client_budgets: Arc<ClientBudgets>,
     pub(crate) metrics: Arc<BrokerMetrics>,
     pub(crate) replica_metrics: Arc<ReplicaMetrics>,
-    pub(crate) connections: Arc<ConnectionMetrics>,
+    pub(crate) connections: Arc<ConnectionLimiter>,
     pub(crate) group_topics: Arc<GroupTopics>,
     /// `broker.partition_lag_metrics`.
     pub(crate) has_partition_lag: bool,
@@ -152,13 +151,13 @@ impl BrokerScrape {
         page.add(&f::PRODUCE_THROTTLED, &[], metrics.produce_throttled.get());
         page.add(&f::PRODUCE_PENDING_BYTES, &[], self.records.produce_budget.used());
         // The order matters: a connection that closes between the two reads must not be counted twice.
-        let closed = self.connections.closed.get();
-        let accepted = self.connections.accepted.get();
+        let closed = self.connections.metrics.closed.get();
+        let accepted = self.connections.metrics.accepted.get();
         page.add(&f::CONNECTIONS, &[], accepted.saturating_sub(closed));
         page.add(&f::CONNECTIONS_ACCEPTED, &[], accepted);
-        page.add(&f::CONNECTIONS_REJECTED, &[], self.connections.rejected.get());
+        page.add(&f::CONNECTIONS_REJECTED, &[], self.connections.metrics.rejected.get());
         for reason in TooSlow::ALL {
-            page.add(&f::CONNECTIONS_TOO_SLOW, &[reason.name()], self.connections.too_slow(reason).get());
+            page.add(&f::CONNECTIONS_TOO_SLOW, &[reason.name()], self.connections.metrics.too_slow(reason).get());
         }
     }
 

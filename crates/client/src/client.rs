@@ -20,7 +20,7 @@ use crate::connector::{BrokerChannel, Connector, LocalCalls, Login, TokenSource}
 use crate::deadline::from_now;
 use crate::metadata::{ClusterMetadata, TopicMetadata};
 use crate::missing_topics::MissingTopics;
-use crate::read_memory::ReadMemory;
+use crate::read_memory::{AdmitPartitions, ReadMemory};
 use crate::rejection_log::RejectionLog;
 use crate::relayed::RelayedUser;
 use crate::{
@@ -142,8 +142,13 @@ impl Client {
     /// within these shares. This is for the services of a broker.
     #[doc(hidden)]
     #[must_use]
-    pub fn reading_within(&self, fetched: ByteShare<ShareOwner>, decoded: ByteShare<ShareOwner>) -> Self {
-        let read_memory = ReadMemory::new(fetched, decoded);
+    pub fn reading_within(
+        &self,
+        fetched: ByteShare<ShareOwner>,
+        decoded: ByteShare<ShareOwner>,
+        admit: AdmitPartitions,
+    ) -> Self {
+        let read_memory = ReadMemory::new(fetched, decoded, admit);
         Self { inner: Arc::new(ClientInner { read_memory, ..ClientInner::clone(&self.inner) }) }
     }
 

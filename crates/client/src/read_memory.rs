@@ -7,10 +7,15 @@
 //! one batch for each thread. Without room, a reader still gets [`SMALL_BYTES`] at a time, so that large reads of a
 //! user do not stop its small ones. A larger fetch reserves its memory first: see [`FetchSizer`].
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use highwater_limits::{ByteShare, Charge};
+use highwater_proto::v1;
 use highwater_record::{Batch, BatchError, Compression, Records};
 use highwater_security::ShareOwner;
+
+use crate::ConsumeError;
 
 /// A response or a decoded batch of up to this size needs no room.
 pub(crate) const SMALL_BYTES: usize = 64 << 10;
@@ -26,7 +31,11 @@ pub(crate) struct ReadMemory(Option<Shares>);
 struct Shares {
     fetched: ByteShare<ShareOwner>,
     decoded: ByteShare<ShareOwner>,
+    admit_partitions: AdmitPartitions,
 }
+
+/// Reserves the memory for a member of a group or a queue that is to have so many partitions.
+pub type AdmitPartitions = Arc<dyn Fn(usize) -> Result<(), v1::Error> + Send + Sync>;
 
 /// Chooses the sizes of the fetches on one stream, and reserves their memory before they are sent. Without that, all
 /// readers that begin together would find room, and then get their responses together.
@@ -87,8 +96,22 @@ impl FetchSizer {
 }
 
 impl ReadMemory {
-    pub fn new(fetched: ByteShare<ShareOwner>, decoded: ByteShare<ShareOwner>) -> Self {
-        Self(Some(Shares { fetched, decoded }))
+    pub fn new(
+        fetched: ByteShare<ShareOwner>,
+        decoded: ByteShare<ShareOwner>,
+        admit_partitions: AdmitPartitions,
+    ) -> Self {
+        Self(Some(Shares { fetched, decoded, admit_partitions }))
+    }
+
+    /// Fails if there is no memory for a member of `group` with `count` partitions.
+    pub fn admit_partitions(&self, group: &str, count: usize) -> Result<(), ConsumeError> {
+        let admitted = self.0.as_ref().map_or(Ok(()), |shares| (shares.admit_partitions)(count));
+        admitted.map_err(|error| ConsumeError::Group {
+            group: group.to_owned(),
+            code: error.error_code(),
+            message: error.message,
+        })
     }
 
     pub fn can_fetch(&self) -> bool {

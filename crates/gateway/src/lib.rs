@@ -21,6 +21,7 @@ mod request_budget;
 mod responses;
 mod server;
 mod service;
+mod session_memory;
 mod stalls;
 mod state;
 mod subscribe;

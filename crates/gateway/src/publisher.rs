@@ -19,26 +19,22 @@
 //! the same name, and commits nothing to it.
 
 mod failed;
+mod slots;
 mod stored;
 
 pub(crate) use failed::FailedRequests;
+pub(crate) use slots::Publishers;
 
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures::future::try_join_all;
 use highwater_client::{
     Acks, Client, ErrorCode, GroupMetadata, LeaderEpoch, Offset, OffsetToCommit, PartitionId, Position, TopicId,
     TransactionError, TransactionalProducer,
 };
-use highwater_limits::{FairSlots, Slot};
 use highwater_proto::v1;
-use highwater_security::{Relay, ShareOwner};
+use highwater_security::Relay;
 use highwater_types::{MemberEpoch, PUBLISHER_PREFIX};
-use tokio::time::Instant;
 
 use crate::caller::Caller;
 use crate::error::{IntoError as _, invalid};
@@ -48,41 +44,11 @@ use crate::{transaction, wire};
 use stored::{SequenceCheck, StoredRange, check_sequence, digest};
 
 const ID_MAX: usize = 200;
-/// The time without a request after which a session is closed. The publisher's next request opens a new one.
-const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// The partition for which the sequence number is committed.
 const SEQUENCE_PARTITION: PartitionId = PartitionId::new(0);
 
 /// A publisher's [name](Caller::publisher_name), and a topic that it publishes to.
 type PublisherKey = (String, String);
-
-/// The sessions of publishers on this broker.
-pub(crate) struct Publishers {
-    max: usize,
-    slots: Mutex<SessionSlots>,
-    /// Each publisher that has a request in progress holds one of these slots.
-    active: FairSlots<ShareOwner>,
-}
-
-#[derive(Default)]
-struct SessionSlots {
-    of: BTreeMap<PublisherKey, Arc<SessionSlot>>,
-    /// When the slots were last searched for idle ones.
-    searched_at: Option<Instant>,
-}
-
-struct SessionSlot {
-    session: tokio::sync::Mutex<Option<PublisherSession>>,
-    used: Mutex<Instant>,
-    /// The publisher's part of its user's share, for as long as it has a request in progress.
-    share: Mutex<Weak<Slot<ShareOwner>>>,
-}
-
-/// The slot of a publisher, during one of its requests.
-struct ActiveSlot {
-    slot: Arc<SessionSlot>,
-    _share: Arc<Slot<ShareOwner>>,
-}
 
 /// A producer with the publisher's transactional id, and the requests that are known to be stored in its topic.
 struct PublisherSession {
@@ -90,56 +56,6 @@ struct PublisherSession {
     topic_id: TopicId,
     producer: TransactionalProducer,
     stored: Option<StoredRange>,
-}
-
-impl Publishers {
-    pub fn new(max: usize) -> Self {
-        Self { max, slots: Mutex::default(), active: FairSlots::new(max) }
-    }
-
-    /// The slot for this publisher's session. If there are too many, the one that has been idle for longest makes
-    /// room. Also closes the sessions that have been idle for [`IDLE_MAX`].
-    fn slot(&self, key: &PublisherKey, user: ShareOwner) -> Result<ActiveSlot, v1::Error> {
-        let mut slots = self.slots.lock();
-        let share = slots.of.get(key).and_then(|slot| slot.share.lock().upgrade());
-        let Some(share) = share.or_else(|| self.active.try_acquire(user).map(Arc::new)) else {
-            let message = format!(
-                "this user has its share of the {} publishers that can be active on this broker; try another broker, \
-                 or later",
-                self.max
-            );
-            return Err(v1::Error::new(ErrorCode::Throttled, message));
-        };
-        let now = Instant::now();
-        if slots.searched_at.is_none_or(|at| now - at >= IDLE_MAX / 10) {
-            slots.searched_at = Some(now);
-            slots.of.retain(|_, slot| Arc::strong_count(slot) > 1 || now - slot.last_use() < IDLE_MAX);
-        }
-        if !slots.of.contains_key(key) && slots.of.len() >= self.max {
-            // A slot is idle if only the map refers to it. Dropping its session aborts an open transaction.
-            let idle = slots.of.iter().filter(|(_, slot)| Arc::strong_count(slot) == 1);
-            let longest = idle.min_by_key(|(_, slot)| slot.last_use()).map(|(key, _)| key.clone());
-            // There is one, because a share was free and a request drops its slot before its share.
-            longest.and_then(|longest| slots.of.remove(&longest));
-        }
-        let new = || {
-            Arc::new(SessionSlot {
-                session: tokio::sync::Mutex::default(),
-                used: Mutex::new(now),
-                share: Mutex::default(),
-            })
-        };
-        let slot = Arc::clone(slots.of.entry(key.clone()).or_insert_with(new));
-        *slot.used.lock() = now;
-        *slot.share.lock() = Arc::downgrade(&share);
-        Ok(ActiveSlot { slot, _share: share })
-    }
-}
-
-impl SessionSlot {
-    fn last_use(&self) -> Instant {
-        *self.used.lock()
-    }
 }
 
 /// Stores the request's records, if they are not stored already.
@@ -151,13 +67,28 @@ pub(crate) async fn publish(
 ) -> Result<StoredRequest, v1::Error> {
     check_request(request)?;
     let key = (caller.publisher_name(&request.publisher_id), request.topic.clone());
-    let active = state.publishers.slot(&key, caller.share_owner())?;
+    let active = state.publishers.slot(&key, caller.share_owner(), &state.sessions)?;
     let mut kept = active.slot.session.lock().await;
     // The topic is checked first, so that a request to a missing topic leaves no transactional id behind.
-    let topic_id = state.find_topic(&request.topic).await?.id;
+    let topic = state.find_topic(&request.topic).await?;
+    active.slot.memory.cover_producer(topic.partitions.len(), request.records.len())?;
+    let published = publish_in_session(state, caller, &key, topic.id, &mut kept, request, failed_before).await;
+    active.slot.memory.cover_producer(topic.partitions.len(), 0).expect("a smaller charge always fits");
+    published
+}
+
+async fn publish_in_session(
+    state: &GatewayState,
+    caller: &Caller,
+    key: &PublisherKey,
+    topic_id: TopicId,
+    kept: &mut Option<PublisherSession>,
+    request: &v1::PublishRequest,
+    failed_before: Option<u64>,
+) -> Result<StoredRequest, v1::Error> {
     // The session leaves its slot while it is in use: see the invariants above.
     if let Some(session) = kept.take().filter(|session| session.topic_id == topic_id) {
-        let (published, session) = session.publish(&key, request, failed_before).await;
+        let (published, session) = session.publish(key, request, failed_before).await;
         // Only the group can confirm a duplicate: it may have forgotten the publisher since.
         if !matches!(
             published,
@@ -169,8 +100,8 @@ pub(crate) async fn publish(
     }
     // There is no session yet, or another broker has served this publisher in the meantime. A new session asks the
     // group what is stored.
-    let session = PublisherSession::open(state, caller, &key, topic_id).await?;
-    let (published, session) = session.publish(&key, request, failed_before).await;
+    let session = PublisherSession::open(state, caller, key, topic_id).await?;
+    let (published, session) = session.publish(key, request, failed_before).await;
     *kept = session;
     published.into_result()
 }
@@ -184,9 +115,10 @@ pub(crate) async fn last_sequence(
 ) -> Result<u64, v1::Error> {
     check_id(publisher_id)?;
     let key = (caller.publisher_name(publisher_id), topic.to_owned());
-    let active = state.publishers.slot(&key, caller.share_owner())?;
+    let active = state.publishers.slot(&key, caller.share_owner(), &state.sessions)?;
     let mut kept = active.slot.session.lock().await;
     *kept = None;
+    active.slot.memory.cover_producer(0, 0)?;
     let session = PublisherSession::open(state, caller, &key, state.find_topic(topic).await?.id).await?;
     Ok(kept.insert(session).stored.as_ref().map_or(0, |stored| stored.last))
 }
@@ -371,8 +303,6 @@ fn group(publisher: &str) -> String {
 mod tests {
     use super::*;
 
-    const USER: ShareOwner = ShareOwner::Address(None);
-
     #[test]
     fn a_request_that_can_not_be_stored_exactly_once_is_rejected() {
         let good = v1::PublishRequest { publisher_id: "shop-1".into(), sequence: 1, ..Default::default() };
@@ -386,44 +316,5 @@ mod tests {
         ] {
             assert_eq!(check_request(&bad).map_err(|error| error.error_code()), Err(ErrorCode::InvalidRequest));
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn idle_sessions_are_closed_and_one_that_is_in_use_is_not() {
-        let publishers = Publishers::new(10);
-        let slot = |name: &str| publishers.slot(&(name.to_owned(), "t".to_owned()), USER).unwrap();
-        let _in_use = slot("in-use");
-        for name in ["idle", "recent"] {
-            slot(name);
-            tokio::time::advance(IDLE_MAX / 2).await;
-        }
-        slot("new");
-        let names: Vec<_> = publishers.slots.lock().of.keys().map(|(name, _)| name.clone()).collect();
-        assert_eq!(names, ["in-use", "new", "recent"]);
-    }
-
-    #[test]
-    fn the_publisher_that_is_idle_for_longest_makes_room_and_an_active_one_does_not() {
-        let publishers = Publishers::new(2);
-        let key = |name: &str| (name.to_owned(), "t".to_owned());
-        let a = publishers.slot(&key("a"), USER).unwrap();
-        drop(publishers.slot(&key("b"), USER).unwrap());
-        assert!(Arc::ptr_eq(&a.slot, &publishers.slot(&key("a"), USER).unwrap().slot));
-        let c = publishers.slot(&key("c"), USER).unwrap();
-        let full = publishers.slot(&key("d"), USER).map(drop).map_err(|error| error.error_code());
-        assert_eq!(full, Err(ErrorCode::Throttled));
-        drop(c);
-        publishers.slot(&key("d"), USER).unwrap();
-        let names: Vec<_> = publishers.slots.lock().of.keys().map(|(name, _)| name.clone()).collect();
-        assert_eq!(names, ["a", "d"]);
-    }
-
-    #[test]
-    fn a_user_with_many_active_publishers_leaves_room_for_others() {
-        let publishers = Publishers::new(8);
-        let key = |number: u32| (number.to_string(), "t".to_owned());
-        let active: Vec<_> = (0..8).map_while(|number| publishers.slot(&key(number), USER).ok()).collect();
-        assert_eq!(active.len(), 6);
-        publishers.slot(&key(9), ShareOwner::Address(Some([10, 0, 0, 1].into()))).unwrap();
     }
 }

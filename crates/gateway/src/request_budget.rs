@@ -16,7 +16,7 @@ use crate::caller::Caller;
 use crate::publish::RESULT_BYTES;
 
 /// A request that takes at most this much memory is not charged.
-const FREE_BYTES: usize = 64 << 10;
+const FREE_BYTES: usize = 32 << 10;
 
 pub(crate) struct RequestBudget(FairBytes<ShareOwner>);
 

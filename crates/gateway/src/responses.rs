@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::error::status;
-use crate::state::CallSlot;
+use crate::state::StreamSlot;
 
 /// Responses that may wait for the client, besides those that HTTP/2 buffers.
 const RESPONSES_AHEAD: usize = 1;
@@ -30,7 +30,7 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 struct Shared {
     end: OnceLock<Result<(), Status>>,
     /// The stream's slot in the gateway. It is free once the tasks have ended and the client has taken the end.
-    slot: OnceLock<CallSlot>,
+    slot: OnceLock<StreamSlot>,
 }
 
 /// The side of the tasks. The stream ends when the last clone is dropped.
@@ -64,7 +64,7 @@ impl<T> Clone for Responses<T> {
 
 impl<T> Responses<T> {
     /// Keeps `slot` for as long as the stream exists. Only the first call has an effect.
-    pub fn hold(&self, slot: CallSlot) {
+    pub fn hold(&self, slot: StreamSlot) {
         let _ = self.shared.slot.set(slot);
     }
 

@@ -132,11 +132,12 @@ impl Records for Service {
         let caller = self.state.caller(&request);
         caller.check_topic(Operation::Read, &request.get_ref().topic).map_err(status)?;
         let (responses, out) = responses();
-        responses.hold(self.state.admit_stream(&caller).map_err(status)?);
-        let client = self.state.client_for(&caller).await.map_err(status)?;
+        let (slot, client) = self.state.admit_reader(&caller).await.map_err(status)?;
+        let memory = Arc::clone(&slot.memory);
+        responses.hold(slot);
         let topic = request.get_ref().topic.clone();
         caller.auto_create_topic(&topic).await;
-        let reading = pin!(Reading::open(&client, caller.clone(), request.into_inner(), &self.state.limits));
+        let reading = pin!(Reading::open(&client, caller.clone(), memory, request.into_inner(), &self.state.limits));
         let reading = self.state.availability.guard(reading).await?;
         let reading = reading.inspect_err(|error| caller.note_error(&topic, error)).map_err(status)?;
         let state = Arc::clone(&self.state);

@@ -22,6 +22,7 @@ use crate::caller::{Caller, ClientControl};
 use crate::error::{IntoError as _, ending};
 use crate::publisher::Publishers;
 use crate::request_budget::RequestBudget;
+use crate::session_memory::{SessionCharge, SessionMemory};
 use crate::{Availability, GatewayLimits};
 
 /// The gateway's client may take this long to connect to the broker that it runs in.
@@ -40,6 +41,12 @@ pub(crate) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The slot of a call or a stream. Only clients that are authorized for something get one.
 pub(crate) type CallSlot = Slot<ShareOwner>;
+
+/// The slot of a stream, and its memory.
+pub(crate) struct StreamSlot {
+    _slot: CallSlot,
+    pub memory: Arc<SessionCharge>,
+}
 
 /// A producer for the requests of all users that have no publisher id.
 pub(crate) struct SharedProducer {
@@ -62,7 +69,8 @@ pub(crate) struct GatewayState {
     by_leader: OnceCell<SharedProducer>,
     by_all: OnceCell<SharedProducer>,
     /// Publishers with an id.
-    pub publishers: Publishers,
+    pub publishers: Arc<Publishers>,
+    pub sessions: SessionMemory,
     pub requests: RequestBudget,
     /// Batches that readers have fetched.
     fetch_memory: FairBytes<ShareOwner>,
@@ -82,8 +90,10 @@ impl GatewayState {
         env: Env,
         ending: CancellationToken,
     ) -> Self {
+        let publishers = Arc::new(Publishers::new(limits.publishers_max));
         Self {
-            publishers: Publishers::new(limits.publishers_max),
+            sessions: SessionMemory::new(limits.session_bytes_max, &publishers),
+            publishers,
             requests: RequestBudget::new(&limits),
             fetch_memory: FairBytes::new(limits.read_bytes_max),
             read_memory: FairBytes::new(limits.read_bytes_max),
@@ -110,6 +120,7 @@ impl GatewayState {
     pub fn memory_use(&self) -> Vec<(&'static str, usize)> {
         let producers = [&self.unacknowledged, &self.by_leader, &self.by_all].into_iter().filter_map(OnceCell::get);
         vec![
+            ("gateway_sessions", self.sessions.used()),
             ("gateway_reads", self.fetch_memory.used() + self.read_memory.used()),
             ("gateway_requests", self.requests.used()),
             ("gateway_buffers", producers.map(|producer| producer.buffer.used()).sum()),
@@ -121,15 +132,23 @@ impl GatewayState {
         Caller::new(request.extensions(), self.control.clone())
     }
 
-    /// Returns a client of the cluster that has the permissions of `caller`, and its share of the memory.
-    pub async fn client_for(&self, caller: &Caller) -> Result<Client, v1::Error> {
-        Ok(caller.cluster_client(&self.node_reader(caller).await?, Relay::Gateway))
+    /// Admits a stream that reads. Returns its slot and its client. Fails as [`Self::admit_stream`] does.
+    pub async fn admit_reader(&self, caller: &Caller) -> Result<(StreamSlot, Client), v1::Error> {
+        let slot = self.admit_stream(caller)?;
+        let client = self.client_for(caller, Arc::clone(&slot.memory)).await?;
+        Ok((slot, client))
     }
 
-    /// Returns a client of the cluster that may do everything, with the share of the memory that `caller` has.
-    pub async fn node_reader(&self, caller: &Caller) -> Result<Client, v1::Error> {
-        let (client, owner) = (self.node_client().await?, caller.share_owner());
-        Ok(client.reading_within(self.fetch_memory.share(owner.clone()), self.read_memory.share(owner)))
+    /// Returns a client of the cluster that has the permissions of `caller`, and its shares of the memory.
+    pub async fn client_for(&self, caller: &Caller, memory: Arc<SessionCharge>) -> Result<Client, v1::Error> {
+        Ok(caller.cluster_client(&self.node_reader(memory).await?, Relay::Gateway))
+    }
+
+    /// Returns a client of the cluster that may do everything, within the shares of the user who has `memory`.
+    pub async fn node_reader(&self, memory: Arc<SessionCharge>) -> Result<Client, v1::Error> {
+        let [fetched, decoded] = [&self.fetch_memory, &self.read_memory].map(|all| all.share(memory.user().clone()));
+        let admit_partitions = Arc::new(move |count| memory.cover_stream(count));
+        Ok(self.node_client().await?.reading_within(fetched, decoded, admit_partitions))
     }
 
     /// Sets the broker that the gateway runs in. Only a call before the first request has an effect.
@@ -227,9 +246,13 @@ impl GatewayState {
         self.admit(&self.calls, client, "calls", self.limits.calls_max)
     }
 
-    /// Admits a stream, which counts until the result is dropped. Fails as [`Self::admit_call`] does.
-    pub fn admit_stream(&self, client: &Caller) -> Result<CallSlot, v1::Error> {
-        self.admit(&self.streams, client, "streams", self.limits.streams_max)
+    /// Admits a stream, which counts until the result is dropped. Fails as [`Self::admit_call`] does, and if its user
+    /// has no memory for it.
+    pub fn admit_stream(&self, client: &Caller) -> Result<StreamSlot, v1::Error> {
+        let slot = self.admit(&self.streams, client, "streams", self.limits.streams_max)?;
+        let memory = Arc::new(self.sessions.empty_charge(client.share_owner()));
+        memory.cover_stream(0).inspect_err(|error| self.log_rejection(client, &error.message))?;
+        Ok(StreamSlot { _slot: slot, memory })
     }
 
     /// Logs why a call or a stream was rejected, at a limited rate.

@@ -8,7 +8,7 @@ use highwater_broker::BrokerParts;
 use highwater_broker::authentication::Authentication;
 use highwater_env::{PING_TIMEOUT_OFF, PingWatch};
 use highwater_settings::Limits;
-use highwater_transport::{ConnectionInfo, GrpcConnections, GuardedIo};
+use highwater_transport::{ConnectionInfo, GrpcConnections, GuardedIo, LARGE_ALLOWANCE_BYTES, SMALL_ALLOWANCE_BYTES};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,17 +23,15 @@ use tower::util::MapRequestLayer;
 
 use crate::layers::login::LoginLayer;
 use crate::layers::read_ahead::{ReadAheadLimit, count_reads};
-use crate::layers::request_memory::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, charge_request};
+use crate::layers::request_memory::{CONNECTION_WINDOW_BYTES, RequestMemoryLayer, STREAM_WINDOW_BYTES};
 use crate::layers::request_time::RequestTimeLayer;
 
-/// The largest frames of a client and of a node. Each connection buffers one frame outside of all budgets. A batch that
-/// arrives within one frame is not copied.
-const CLIENT_FRAME_BYTES_MAX: u32 = 256 << 10;
-const NODE_FRAME_BYTES_MAX: u32 = 1 << 20;
+/// The largest frame of a node. That of a client is its connection's allowance. A batch that arrives within one frame is
+/// not copied.
+const NODE_FRAME_BYTES_MAX: usize = 1 << 20;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 
-/// Serves `clients` to clients and `nodes` to other nodes, until `stop` is cancelled. Returns the tasks of both
-/// servers.
+/// Serves `clients` to clients and `nodes` to other nodes, until `stop` is cancelled. Returns the servers' tasks.
 pub fn start_servers(
     connections: GrpcConnections,
     clients: Routes,
@@ -41,16 +39,16 @@ pub fn start_servers(
     parts: &BrokerParts,
     authentication: Arc<Authentication>,
     stop: &CancellationToken,
-) -> [JoinHandle<()>; 2] {
+) -> [JoinHandle<()>; 3] {
     let request_time = RequestTimeLayer { quotas: Arc::clone(&parts.quotas), clock: parts.replicas.clock.clone() };
-    let known_clients = Arc::clone(&parts.clients);
-    let charge = MapRequestLayer::new(move |request| charge_request(&known_clients, request));
+    let charge = RequestMemoryLayer(Arc::clone(&parts.clients));
     // Authentication comes first, because the client's user has the quota.
     let layers = Stack::new(charge, Stack::new(request_time, LoginLayer(authentication)));
     let note_call = MapRequestLayer::new(note_call_of_node);
     let limits = &parts.config.limits;
     [
-        serve(connections.clients, clients, layers, limits, CLIENT_FRAME_BYTES_MAX, stop.clone()),
+        serve(connections.clients, clients.clone(), layers.clone(), limits, LARGE_ALLOWANCE_BYTES, stop.clone()),
+        serve(connections.clients_with_small_buffers, clients, layers, limits, SMALL_ALLOWANCE_BYTES, stop.clone()),
         serve(connections.nodes, nodes, note_call, limits, NODE_FRAME_BYTES_MAX, stop.clone()),
     ]
 }
@@ -69,7 +67,7 @@ fn serve<L>(
     routes: Routes,
     layer: L,
     limits: &Limits,
-    frame_bytes_max: u32,
+    frame_bytes_max: usize,
     stop: CancellationToken,
 ) -> JoinHandle<()>
 where
@@ -86,7 +84,7 @@ where
         .layer(layer)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(frame_bytes_max)
+        .max_frame_size(frame_bytes_max as u32)
         .max_concurrent_streams(limits.streams_per_connection_max)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_keepalive_interval(Some(keepalive))

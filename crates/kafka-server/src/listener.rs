@@ -62,7 +62,8 @@ impl KafkaListener {
 /// response. If the future is dropped, all connections end immediately.
 pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let fetch_sessions = Arc::default();
+        let reported_count = Arc::clone(&api.records.session_partitions);
+        let fetch_sessions = Arc::new(FetchSessions::new(api.config.limits.fetch_partitions_max, reported_count));
         let share_sessions = Arc::default();
         let workers = tokio::runtime::Handle::current().metrics().num_workers();
         let metadata_turns = Arc::new(Semaphore::new(workers.div_ceil(2)));

@@ -64,10 +64,15 @@ impl<K> FairBytes<K> {
 impl<K: Ord + Clone> ByteShare<K> {
     /// Returns whether `bytes` more fit into the share. A client that holds nothing has room for any size.
     pub fn has_room(&self, bytes: usize) -> bool {
+        self.has_room_instead(0, bytes)
+    }
+
+    /// Returns whether `bytes` fit into the share in place of `replaced` bytes that the client holds.
+    fn has_room_instead(&self, replaced: usize, bytes: usize) -> bool {
         let held = self.pool.held.lock();
-        let Some(own) = held.by_client.get(&self.client) else { return true };
+        let Some(own) = held.by_client.get(&self.client).filter(|own| **own > replaced) else { return true };
         let left_by_others = self.pool.total.saturating_sub(held.by_all - own);
-        own.saturating_add(bytes) <= (left_by_others / 4 * 3).max(self.pool.total / GUARANTEED_FRACTION)
+        (own - replaced).saturating_add(bytes) <= (left_by_others / 4 * 3).max(self.pool.total / GUARANTEED_FRACTION)
     }
 
     /// Returns whether the client holds more than each client can always hold.
@@ -90,12 +95,53 @@ impl<K: Ord + Clone> ByteShare<K> {
 
     /// Counts `bytes` against the share, also if they do not fit.
     pub fn charge(&self, bytes: usize) -> Charge<K> {
-        if bytes > 0 {
-            let mut held = self.pool.held.lock();
-            held.by_all += bytes;
-            *held.by_client.entry(self.client.clone()).or_default() += bytes;
+        let mut charge = Charge { share: self.clone(), bytes: 0 };
+        charge.resize(bytes);
+        charge
+    }
+}
+
+impl<K: Ord + Clone> Charge<K> {
+    /// Changes the charge to `bytes`, also if they do not fit.
+    pub fn resize(&mut self, bytes: usize) {
+        let Some(more) = bytes.checked_sub(self.bytes).filter(|more| *more > 0) else {
+            return self.release(self.bytes - bytes);
+        };
+        let mut held = self.share.pool.held.lock();
+        held.by_all += more;
+        *held.by_client.entry(self.share.client.clone()).or_default() += more;
+        self.bytes = bytes;
+    }
+
+    /// Changes the charge to `bytes` if they fit, and returns whether they do. A client's only charge fits at any size.
+    pub fn try_resize(&mut self, bytes: usize) -> bool {
+        let fits = bytes <= self.bytes || self.share.has_room_instead(self.bytes, bytes);
+        if fits {
+            self.resize(bytes);
         }
-        Charge { share: self.clone(), bytes }
+        fits
+    }
+}
+
+impl<K: Ord> Charge<K> {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn release(&mut self, bytes: usize) {
+        if bytes == 0 {
+            return;
+        }
+        self.bytes -= bytes;
+        let ByteShare { pool, client } = &self.share;
+        let mut held = pool.held.lock();
+        held.by_all -= bytes;
+        match held.by_client.get_mut(client) {
+            Some(own) if *own > bytes => *own -= bytes,
+            _ => _ = held.by_client.remove(client),
+        }
+        drop(held);
+        pool.freed.notify_waiters();
     }
 }
 
@@ -119,15 +165,7 @@ impl<K: Ord> AsRef<[u8]> for ChargedBytes<K> {
 
 impl<K: Ord> Drop for Charge<K> {
     fn drop(&mut self) {
-        let ByteShare { pool, client } = &self.share;
-        let mut held = pool.held.lock();
-        held.by_all -= self.bytes;
-        match held.by_client.get_mut(client) {
-            Some(own) if *own > self.bytes => *own -= self.bytes,
-            _ => _ = held.by_client.remove(client),
-        }
-        drop(held);
-        pool.freed.notify_waiters();
+        self.release(self.bytes);
     }
 }
 
@@ -159,6 +197,18 @@ mod tests {
         assert!(!alice.has_room(0) && bob.has_room(1000));
         let _held = bob.charge(1);
         assert!(bob.has_room(15) && !bob.has_room(16));
+    }
+
+    #[test]
+    fn a_charge_grows_within_the_share_and_beyond_it_only_alone() {
+        let budget = FairBytes::new(256);
+        let share = budget.share("alice");
+        let (mut growing, other) = (share.charge(100), share.charge(2));
+        assert!(growing.try_resize(190) && !growing.try_resize(191));
+        drop(other);
+        assert!(growing.try_resize(300) && !share.charge(0).try_resize(1));
+        assert!(growing.try_resize(7));
+        assert_eq!(budget.used(), 7);
     }
 
     #[test]

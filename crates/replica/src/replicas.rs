@@ -81,6 +81,7 @@ impl Replicas {
             unusable: Notify::new(),
             is_slow: false.into(),
             producer_admissions: Default::default(),
+            large_search: Arc::new(tokio::sync::Semaphore::new(1)),
             verifier: OnceLock::new(),
             metrics: Arc::clone(&metrics),
             is_traced: tracer.is_some(),

@@ -61,7 +61,7 @@ pub(crate) struct BrokerHandle {
     tasks: Tasks,
     fatal: FatalSignal,
     /// The gRPC servers for clients and for nodes, and the server for Kafka's protocol.
-    servers: [JoinHandle<()>; 3],
+    servers: Vec<JoinHandle<()>>,
     stop_accepting: CancellationToken,
     health: Health,
 }
@@ -123,14 +123,13 @@ impl Broker {
         parts.replicas.tasks.spawn(report_health(api.clone(), health.clone(), gateway.availability()));
         let for_clients = gateway.mount(client_routes(&parts, &api, &mirrors, &health));
         let authentication = Arc::clone(&api.authentication);
-        let [clients, nodes] =
-            start_servers(grpc_connections, for_clients, for_nodes, &parts, authentication, &stop_accepting);
+        let grpc = start_servers(grpc_connections, for_clients, for_nodes, &parts, authentication, &stop_accepting);
         let kafka = tokio::spawn(highwater_kafka_server::serve(api.clone(), kafka_connections));
         let tasks = parts.replicas.tasks;
         tracing::info!(broker = %api.config.settings.id, port, "the broker listens for connections");
         let scrape = joined.scrape;
         let fatal = parts.fatal;
-        let servers = [clients, nodes, kafka];
+        let servers = grpc.into_iter().chain([kafka]).collect();
         let connections = parts.connections;
         Ok(BrokerHandle {
             api,

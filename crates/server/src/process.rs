@@ -61,10 +61,10 @@ pub fn run(mut config: Config, file: Option<&Path>, dev: Option<DevNode>) -> Res
         logging::start(&config.log).map_err(|error| ServerError::Failed(format!("can't start the log: {error}")))?;
     log_configuration_file(file);
     hide_files_from_other_users();
-    let shares = descriptors::share_out(config.limits.connections_max);
     fit_to_cpus(&mut config, std::thread::available_parallelism().map_or(1, usize::from));
     let limit = memory_limit(&config);
     let mut budgets = fit_to_memory(&mut config, limit);
+    let shares = descriptors::share_out(config.limits.connections_max);
     let controller_memory = limit
         .filter(|_| config.node.roles.controller())
         .map(|bytes| ControllerMemory::within(bytes, config.node.roles.broker()));

@@ -7,8 +7,14 @@ use crate::{Config, RawValue, SETTINGS, Setting, parse_size};
 
 /// Shares are stated in this many parts of the memory.
 pub const PARTS: u64 = 256;
-/// The parts for the process itself, connections, the metadata, the indexes of replicas, and the allocator.
-pub const RESERVE: u64 = 40;
+/// The parts for the process itself, the metadata, the indexes of replicas, and the allocator.
+pub const RESERVE: u64 = 34;
+/// The memory of a connection without large buffers.
+pub const CONNECTION_BYTES: usize = 32 << 10;
+/// The memory that a broker keeps for one partition of one consumer.
+pub const FETCH_PARTITION_BYTES: usize = 320;
+/// The memory of one partition of one queue at its leader, without its records.
+pub const SHARE_PARTITION_BYTES: usize = 8 << 10;
 /// The memory that the state of one producer in one replica takes, as measured.
 pub const PRODUCER_BYTES: usize = 400;
 /// The memory of one key in a pass of compaction.
@@ -37,15 +43,31 @@ pub const LEDGER: &[MemoryBudget] = &[
         name: "cache",
         what: "the newest batches of all partitions, twice with many busy partitions",
         setting: "broker.cache_bytes",
-        parts: 12,
+        parts: 8,
         bytes_per_unit: |_| 2,
         units: [MIB, 64 * MIB],
+    },
+    MemoryBudget {
+        name: "connections",
+        what: "connections, of 32 KiB each",
+        setting: "limits.connections_max",
+        parts: 16,
+        bytes_per_unit: |_| CONNECTION_BYTES as u64,
+        units: [256, 4096],
+    },
+    MemoryBudget {
+        name: "connection_buffers",
+        what: "the large buffers of connections, and as much for gRPC requests that wait for their response",
+        setting: "limits.connection_buffer_bytes_max",
+        parts: 8,
+        bytes_per_unit: |_| 2,
+        units: BYTES,
     },
     MemoryBudget {
         name: "requests",
         what: "produce requests in progress, and twice that for gRPC requests that are arriving",
         setting: "limits.produce_bytes_max",
-        parts: 24,
+        parts: 18,
         bytes_per_unit: |_| 3,
         units: BYTES,
     },
@@ -53,7 +75,7 @@ pub const LEDGER: &[MemoryBudget] = &[
         name: "responses",
         what: "responses that are being read from files, or that clients have not read",
         setting: "limits.unsent_bytes_max",
-        parts: 12,
+        parts: 10,
         bytes_per_unit: |_| 1,
         units: BYTES,
     },
@@ -66,12 +88,28 @@ pub const LEDGER: &[MemoryBudget] = &[
         units: BYTES,
     },
     MemoryBudget {
+        name: "fetch_sessions",
+        what: "the partitions of consumers, in fetch sessions and between their fetches",
+        setting: "limits.fetch_partitions_max",
+        parts: 4,
+        bytes_per_unit: |_| 2 * FETCH_PARTITION_BYTES as u64,
+        units: [1 << 12, 1 << 22],
+    },
+    MemoryBudget {
         name: "follower_reads",
         what: "records that are being read from files for followers in sync, and as much for the others",
         setting: "broker.follower_read_bytes_max",
-        parts: 6,
+        parts: 4,
         bytes_per_unit: |_| 2,
         units: [MIB, 256 * MIB],
+    },
+    MemoryBudget {
+        name: "gateway_sessions",
+        what: "streams of `Records`, and publishers with an id, each with its partitions",
+        setting: "gateway.session_bytes_max",
+        parts: 10,
+        bytes_per_unit: |_| 1,
+        units: BYTES,
     },
     MemoryBudget {
         name: "gateway_reads",
@@ -85,7 +123,7 @@ pub const LEDGER: &[MemoryBudget] = &[
         name: "gateway_requests",
         what: "decoded publish requests",
         setting: "gateway.request_bytes_max",
-        parts: 12,
+        parts: 8,
         bytes_per_unit: |_| 1,
         units: BYTES,
     },
@@ -101,7 +139,7 @@ pub const LEDGER: &[MemoryBudget] = &[
         name: "groups",
         what: "groups with their members and offsets, for each partition of `__consumer_offsets`",
         setting: "limits.bytes_per_coordinator_max",
-        parts: 56,
+        parts: 52,
         bytes_per_unit: |config| config.broker.offsets_topic_partitions.into(),
         units: BYTES,
     },
@@ -109,7 +147,7 @@ pub const LEDGER: &[MemoryBudget] = &[
         name: "transactions",
         what: "transactional ids, for each partition of `__transaction_state`",
         setting: "limits.bytes_per_transaction_coordinator_max",
-        parts: 12,
+        parts: 10,
         bytes_per_unit: |config| config.broker.transaction_topic_partitions.into(),
         units: [MIB / 4, 4 << 30],
     },
@@ -117,7 +155,7 @@ pub const LEDGER: &[MemoryBudget] = &[
         name: "producers",
         what: "producer states, of 400 bytes for each producer and replica",
         setting: "limits.producer_bytes_max",
-        parts: 16,
+        parts: 12,
         bytes_per_unit: |_| 1,
         units: [MIB, 16 << 30],
     },
@@ -125,15 +163,23 @@ pub const LEDGER: &[MemoryBudget] = &[
         name: "queues",
         what: "unfinished records of queues, at leaders and coordinators; each can take twice the setting",
         setting: "limits.share_state_bytes_max",
-        parts: 12,
+        parts: 8,
         bytes_per_unit: |_| 4,
         units: BYTES,
+    },
+    MemoryBudget {
+        name: "queue_partitions",
+        what: "partitions of queues with workers, of 8 KiB each",
+        setting: "limits.share_partitions_max",
+        parts: 10,
+        bytes_per_unit: |_| SHARE_PARTITION_BYTES as u64,
+        units: [1 << 10, 1 << 20],
     },
     MemoryBudget {
         name: "queue_batches",
         what: "batches from which queues deliver records",
         setting: "limits.share_batch_bytes_max",
-        parts: 6,
+        parts: 4,
         bytes_per_unit: |_| 1,
         units: [MIB, 512 * MIB],
     },
@@ -141,7 +187,7 @@ pub const LEDGER: &[MemoryBudget] = &[
         name: "lag",
         what: "samples of the lag of groups, of 2 KiB for each group and for each of its partitions",
         setting: "limits.lag_bytes_max",
-        parts: 12,
+        parts: 8,
         bytes_per_unit: |_| 1,
         units: BYTES,
     },
@@ -149,7 +195,7 @@ pub const LEDGER: &[MemoryBudget] = &[
         name: "compaction",
         what: "the keys of one pass of compaction, of 48 bytes each",
         setting: "broker.compaction_keys_max",
-        parts: 6,
+        parts: 4,
         bytes_per_unit: |_| COMPACTION_KEY_BYTES as u64,
         units: [1 << 14, 1 << 24],
     },
@@ -157,7 +203,7 @@ pub const LEDGER: &[MemoryBudget] = &[
         name: "tier_cache",
         what: "records from the bucket",
         setting: "tier.cache_bytes",
-        parts: 6,
+        parts: 4,
         bytes_per_unit: |_| 1,
         units: [4 * MIB, 1 << 30],
     },
@@ -176,7 +222,8 @@ impl MemoryBudget {
 
     fn units_within(&self, config: &Config, memory: u64) -> u64 {
         let [min, max] = self.units;
-        (memory / PARTS * self.parts / (self.bytes_per_unit)(config) / 1024 * 1024).clamp(min, max)
+        let units = memory / PARTS * self.parts / (self.bytes_per_unit)(config);
+        (units - units % if units < MIB / 16 { 64 } else { 1024 }).clamp(min, max)
     }
 }
 
@@ -262,7 +309,7 @@ mod tests {
         let mut config = Config::default();
         (config.limits.unsent_bytes_max, config.limits.bytes_per_coordinator_max) = (100 << 20, 7 << 20);
         let limits = fitted(config, 2 << 30).limits;
-        assert_eq!((limits.unsent_bytes_max, limits.produce_bytes_max), (100 << 20, 64 << 20));
+        assert_eq!((limits.unsent_bytes_max, limits.produce_bytes_max), (100 << 20, 48 << 20));
         assert_eq!([limits.bytes_per_coordinator_max, limits.bytes_per_transaction_coordinator_max], [7 << 20; 2]);
     }
 
@@ -270,7 +317,7 @@ mod tests {
     fn a_broker_has_room_for_all_coordinators_of_the_cluster() {
         let mut config = Config::default();
         config.broker.offsets_topic_partitions = 64;
-        assert_eq!(fitted(config, 2 << 30).limits.bytes_per_coordinator_max, 7 << 20);
+        assert_eq!(fitted(config, 2 << 30).limits.bytes_per_coordinator_max, 13 << 19);
     }
 
     #[test]

@@ -17,7 +17,10 @@ mod values;
 pub use addresses::{ConsoleAddress, Listeners, Voters};
 pub use config::{CONSOLE_PORT, replication_factor_with};
 pub use highwater_types::DEFAULT_REPLICATION_FACTOR;
-pub use ledger::{COMPACTION_KEY_BYTES, ControllerMemory, LEDGER, MemoryBudget, PARTS, PRODUCER_BYTES, RESERVE};
+pub use ledger::{
+    COMPACTION_KEY_BYTES, CONNECTION_BYTES, ControllerMemory, FETCH_PARTITION_BYTES, LEDGER, MemoryBudget, PARTS,
+    PRODUCER_BYTES, RESERVE, SHARE_PARTITION_BYTES,
+};
 pub use per_listener::PerListener;
 pub use setting::Setting;
 pub use table::{

@@ -428,7 +428,11 @@ settings! {
     [limits] Limits {
         /// Maximum number of connections; further ones are closed immediately. A sixteenth of them, and at least 16,
         /// are reserved for other nodes.
+        /// While this has its default, it is lower on a broker with less than 2 GiB of memory.
         connections_max: usize = 4096, allowed 1..;
+
+        /// Memory for the large buffers of connections. gRPC requests that wait for their response get as much again.
+        connection_buffer_bytes_max: usize = 256 << 20, allowed 1.., internal: true;
 
         /// Maximum number of client connections per IP address.
         connections_per_address_max: usize = 2048, allowed 1..;
@@ -450,6 +454,9 @@ settings! {
 
         /// Maximum in-flight fetch requests per stream. Beyond it, the broker applies backpressure.
         fetch_stream_requests_max: usize = 64, allowed 1.., internal: true;
+
+        /// Maximum number of partitions in all fetch sessions, and in all connections between their fetches.
+        fetch_partitions_max: usize = 200_000, allowed 1.., internal: true;
 
         /// Maximum size of a fetch response, whatever the client requests.
         fetch_bytes_max: usize = 56 << 20, allowed 1..;
@@ -499,6 +506,7 @@ settings! {
 
         /// Maximum number of share partitions per broker: a partition counts once for each queue that reads it. Beyond
         /// it, workers get no records of further partitions, until others have been without workers for a minute.
+        /// While this has its default, it follows node.memory_bytes.
         share_partitions_max: usize = 50_000, allowed 1..;
 
         /// Memory limit for the unfinished records of one queue. It applies separately to the partitions that a broker
@@ -540,6 +548,11 @@ settings! {
         /// Maximum number of records per publish request. Each record header also counts against this limit. This also
         /// keeps the response below 4 MiB, the default limit of gRPC clients.
         records_max: usize = 100_000, allowed 1..=100_000;
+
+        /// Memory for open streams and for publishers with an id. Each takes more for each of its partitions. Beyond a
+        /// user's share, idle publishers are closed, and then further streams and publishers fail with THROTTLED.
+        /// While this has its default, it follows node.memory_bytes.
+        session_bytes_max: usize = 512 << 20, allowed 1..;
 
         /// Memory for decoded publish requests.
         request_bytes_max: usize = 512 << 20, allowed 1.., internal: true;

@@ -70,9 +70,9 @@ pub use error::{AppendError, CorruptRange, DiscardError, LogError, OpenError, Re
 pub use flusher::{FlushHandle, Flushable, Flusher};
 pub use journal::{JOURNAL_FILE, Journal, JournalCounters};
 pub use log::{
-    Appended, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, DiscardJob, FileRead, Log, LogCopy,
-    LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, RepairJob, Repaired, Replacement, RestoredFiles,
-    SalvageJob, Salvaged, SegmentArrival, SyncJob, TimestampFound, TimestampSearch, find_in_batch,
+    Appended, BatchLimit, CopyEnd, CopyProgress, CopySource, DeletedSegment, DeletionReason, DiscardJob, FileRead, Log,
+    LogCopy, LogFiles, LogOpenOptions, NewestSearch, PageCacheUse, ReadPlan, RepairJob, Repaired, Replacement,
+    RestoredFiles, SalvageJob, Salvaged, SegmentArrival, SyncJob, TimestampFound, TimestampSearch, find_in_batch,
 };
 pub use log_directory::LogOrigin;
 pub use producers::{

@@ -148,6 +148,11 @@ impl<'a> Scanner<'a> {
         Ok(self.buffer.slice(skip..(skip + len).min(self.buffer.len())))
     }
 
+    /// Returns the length that the header at the current position states. `None`: there is no valid header.
+    pub(crate) fn next_batch_len(&mut self) -> io::Result<Option<usize>> {
+        Ok(BatchHeader::parse(&self.read_bytes(self.position, HEADER_LEN)?).ok().map(|header| header.total_len()))
+    }
+
     /// Returns the batch at the current position, and stays there.
     pub(crate) fn peek(&mut self) -> io::Result<Scanned> {
         if self.position >= self.end {

@@ -42,7 +42,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
-pub use self::memory::{ClientBudgets, ConnectionMemory, ResponseShare, SMALL_RESPONSE_BYTES};
+pub use self::memory::{ClientBudgets, ConnectionMemory, LARGE_ALLOWANCE_BYTES, ResponseShare, SMALL_ALLOWANCE_BYTES};
 use self::returns::{ReturnWatch, Returns};
 pub use self::unread::{StreamReader, UnreadData};
 use self::watchdog::Watchdog;

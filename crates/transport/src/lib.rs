@@ -18,8 +18,8 @@ mod slots;
 
 pub use budget::{Budget, RequestShare};
 pub use connections::{
-    ClientBudgets, ConnectionInfo, ConnectionLimiter, ConnectionMemory, GuardedIo, RateCheck, ResponseShare,
-    SMALL_RESPONSE_BYTES, StreamReader, UnreadData,
+    ClientBudgets, ConnectionInfo, ConnectionLimiter, ConnectionMemory, GuardedIo, LARGE_ALLOWANCE_BYTES, RateCheck,
+    ResponseShare, SMALL_ALLOWANCE_BYTES, StreamReader, UnreadData,
 };
 pub use http::{HttpError, http_get, http_request};
 pub use listening::{ConnectionRouter, GrpcConnections};

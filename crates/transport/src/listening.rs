@@ -16,7 +16,7 @@ use highwater_limits::LogLimiter;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::connections::{ConnectionLimiter, GuardedIo, RateCheck, guard_connections};
+use crate::connections::{ConnectionLimiter, GuardedIo, RateCheck, SMALL_ALLOWANCE_BYTES, guard_connections};
 
 /// Number of connections that may wait for the server of their protocol.
 const WAITING_MAX: usize = 64;
@@ -32,6 +32,7 @@ pub struct ConnectionRouter {
     description: String,
     stop: CancellationToken,
     clients: mpsc::Sender<GuardedIo>,
+    clients_with_small_buffers: mpsc::Sender<GuardedIo>,
     nodes: mpsc::Sender<GuardedIo>,
     warnings: LogLimiter,
 }
@@ -39,6 +40,8 @@ pub struct ConnectionRouter {
 /// The connections that speak gRPC.
 pub struct GrpcConnections {
     pub clients: mpsc::Receiver<GuardedIo>,
+    /// Connections of clients whose [allowance](crate::ConnectionMemory::allowance_bytes) is small.
+    pub clients_with_small_buffers: mpsc::Receiver<GuardedIo>,
     /// Connections that came in at the listener for other nodes.
     pub nodes: mpsc::Receiver<GuardedIo>,
 }
@@ -53,8 +56,25 @@ impl ConnectionRouter {
     ) -> (Arc<Self>, GrpcConnections) {
         let (clients, client_connections) = mpsc::channel(WAITING_MAX);
         let (nodes, node_connections) = mpsc::channel(WAITING_MAX);
-        let router = Self { limiter, is_in_rate, description, stop, clients, nodes, warnings: LogLimiter::default() };
-        (Arc::new(router), GrpcConnections { clients: client_connections, nodes: node_connections })
+        let (clients_with_small_buffers, with_small_buffers) = mpsc::channel(WAITING_MAX);
+        let router = Self {
+            clients_with_small_buffers,
+            limiter,
+            is_in_rate,
+            description,
+            stop,
+            clients,
+            nodes,
+            warnings: LogLimiter::default(),
+        };
+        (
+            Arc::new(router),
+            GrpcConnections {
+                clients: client_connections,
+                clients_with_small_buffers: with_small_buffers,
+                nodes: node_connections,
+            },
+        )
     }
 
     /// Accepts the connections of `listener`, which has the name `name`. Returns those of Kafka clients. The others
@@ -105,6 +125,9 @@ impl ConnectionRouter {
         match ClientProtocol::detect(first) {
             // An error means that the broker stops.
             ClientProtocol::Http2 if connection.is_from_node() => _ = self.nodes.send(connection).await,
+            ClientProtocol::Http2 if connection.memory().allowance_bytes() == SMALL_ALLOWANCE_BYTES => {
+                _ = self.clients_with_small_buffers.send(connection).await;
+            }
             ClientProtocol::Http2 => _ = self.clients.send(connection).await,
             ClientProtocol::Kafka if connection.is_from_node() => {
                 self.warn(&connection, "a Kafka client connected to the internal listener; it must use broker.listen");

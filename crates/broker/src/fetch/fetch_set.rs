@@ -40,7 +40,7 @@ pub struct FetchSet {
     nearby: Option<NearbyBrokers>,
     /// The current request has found too few bytes, and counts new records until they reach `min_bytes`.
     pub(super) is_counting: bool,
-    /// The set's share of [`KEPT_PARTITIONS_MAX`](crate::records::KEPT_PARTITIONS_MAX).
+    /// The set's share of `limits.fetch_partitions_max`.
     share: Option<OwnedSemaphorePermit>,
 }
 

@@ -13,7 +13,7 @@ use highwater_replica::FetchTrace;
 use highwater_replica::partition::{FetchFrom, MISSING_FILE_PAUSE, PartitionError, PartitionRead};
 use highwater_security::ShareOwner;
 use highwater_storage::{ReadError, ReadPlan};
-use highwater_transport::{ConnectionMemory, ResponseShare, SMALL_RESPONSE_BYTES};
+use highwater_transport::{ConnectionMemory, ResponseShare};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
@@ -93,24 +93,25 @@ impl RecordRequests {
             let partitions = attempt.partitions();
             drop((attempt, turn));
             if let Some(share) = memory.wait_for_small_response().await {
-                return self.read_small(request, &partitions, share, SMALL_RESPONSE_BYTES).await;
+                return self.read_small(request, &partitions, share, memory, 0).await;
             }
             attempt = self.fetch(request, &partitions);
         }
     }
 
-    /// Makes a new attempt, for a small response or for one batch of up to `batch_bytes_max`.
+    /// Makes a new attempt, for a response within the connection's allowance, or for one batch of `large_batch_bytes`.
     async fn read_small(
         &self,
         request: &FetchRequest,
         partitions: &[FetchFrom],
         share: ResponseShare,
-        batch_bytes_max: usize,
+        memory: &ConnectionMemory,
+        large_batch_bytes: usize,
     ) -> ReadOutcome {
-        let max_bytes = request.max_bytes.min(SMALL_RESPONSE_BYTES);
+        let max_bytes = request.max_bytes.min(memory.allowance_bytes());
         let attempt = self.fetch(&FetchRequest { max_bytes, ..request.clone() }, partitions);
         let turn = self.acquire_read_permit(&attempt).await;
-        self.read(attempt, turn, share, batch_bytes_max).await
+        self.read(attempt, turn, share, large_batch_bytes.max(memory.allowance_bytes())).await
     }
 
     /// Returns the response with a first batch of `bytes`, which count for the consumer's user until they are sent.
@@ -122,9 +123,9 @@ impl RecordRequests {
         memory: &Arc<ConnectionMemory>,
     ) -> FetchReply {
         let Some(charge) = self.reserve_large_batch(&request.caller, bytes, memory).await else {
-            return self.read_small(request, partitions, memory.empty_share(), SMALL_RESPONSE_BYTES).await.reply;
+            return self.read_small(request, partitions, memory.empty_share(), memory, 0).await.reply;
         };
-        let mut reply = self.read_small(request, partitions, memory.empty_share(), bytes).await.reply;
+        let mut reply = self.read_small(request, partitions, memory.empty_share(), memory, bytes).await.reply;
         let fetched = reply.partitions.iter_mut().filter_map(|partition| partition.result.as_mut().ok());
         if let Some(batch) = fetched.flat_map(|fetched| &mut fetched.records).max_by_key(|piece| piece.len()) {
             *batch = charge.attach(std::mem::take(batch));

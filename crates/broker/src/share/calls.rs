@@ -17,7 +17,7 @@ use highwater_transport::Peers;
 use highwater_types::{
     ErrorCode, GROUPS_TOPIC, LeaderEpoch, Offset, PartitionId, RequestError, TopicId, TopicPartition,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
@@ -32,6 +32,9 @@ use crate::share_rpc::{SharePartitionId, client, id_to_wire};
 
 /// The time after which a call is sent again, although its receiver still leads.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most calls in flight to one broker. Its HTTP/2 connection takes no more, and a call that has begun takes more
+/// memory than its share-partition.
+const CALLS_MAX: usize = 256;
 
 fn topic_from_wire(topic_id: &[u8]) -> Result<TopicId, RequestError> {
     TopicId::from_slice(topic_id).ok_or_else(|| RequestError::invalid("a topic id is 16 bytes long"))
@@ -97,12 +100,17 @@ impl LedSharePartition {
         let leader = leader_in(&image).and_then(|leader| image.broker(leader));
         let leader =
             leader.ok_or_else(|| RequestError::new(ErrorCode::LeaderNotAvailable, "the partition has no leader"))?;
-        let response = call(client(self.shares.link.peers(), &leader.internal_endpoint));
+        let new_permits = || Arc::new(Semaphore::new(CALLS_MAX));
+        let permits = Arc::clone(self.shares.call_permits.lock().entry(leader.id).or_insert_with(new_permits));
+        let response = async {
+            let _permit = permits.acquire().await;
+            Box::pin(timeout(CALL_TIMEOUT, call(client(self.shares.link.peers(), &leader.internal_endpoint)))).await
+        };
         let is_replaced = async { images.wait_for(|image| leader_in(image) != Some(leader.id)).await.is_ok() };
         let no_response = || RequestError::new(ErrorCode::Unavailable, format!("broker {} did not respond", leader.id));
         tokio::select! {
             biased;
-            response = timeout(CALL_TIMEOUT, response) => {
+            response = response => {
                 response.map_err(|_| no_response())?.map(Response::into_inner).map_err(|status| request_error(&status))
             }
             true = is_replaced => Err(no_response()),

@@ -75,7 +75,7 @@ impl LedSharePartition {
                 }
                 continue;
             };
-            let (attempt, error) = match self.write(&due).await {
+            let (attempt, error) = match Box::pin(self.write(&due)).await {
                 Ok(attempt) => (attempt, None),
                 Err(_) if mutation::is_on(Mutation::FinishedBeforeDeadLetter) => {
                     (Attempt { committed: due.iter().map(|letter| letter.offset).collect(), oversized: vec![] }, None)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use highwater_transport::{ConnectionMemory, ResponseShare, SMALL_RESPONSE_BYTES};
+use highwater_transport::{ConnectionMemory, LARGE_ALLOWANCE_BYTES, ResponseShare};
 use highwater_types::{ErrorCode, RequestError, TopicId, TopicPartition};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -211,9 +211,9 @@ impl ShareSession {
 /// Returns a share of the memory for responses, and the bytes that the response may have. `None`: the memory is used
 /// up, and the client has not read its last small response.
 async fn reserve(memory: &Arc<ConnectionMemory>, wanted: usize) -> Option<(ResponseShare, usize)> {
-    let sizes = [wanted.clamp(SMALL_RESPONSE_BYTES, RESPONSE_BYTES_MAX), SMALL_RESPONSE_BYTES];
+    let sizes = [wanted.clamp(LARGE_ALLOWANCE_BYTES, RESPONSE_BYTES_MAX), LARGE_ALLOWANCE_BYTES];
     match sizes.into_iter().find_map(|bytes| Some((memory.try_reserve(bytes)?, bytes))) {
-        None => Some((memory.wait_for_small_response().await?, SMALL_RESPONSE_BYTES)),
+        None => Some((memory.wait_for_small_response().await?, memory.allowance_bytes())),
         reserved => reserved,
     }
 }

@@ -36,8 +36,11 @@ use highwater_security::{Operation, ShareOwner};
 use highwater_settings::Limits;
 use highwater_transport::Budget;
 use highwater_types::share::{Intervention, QueueCounters, QueueStatus, ShareStart};
-use highwater_types::{ErrorCode, GroupId, MemberId, Offset, PartitionId, RequestError, TopicId, TopicPartition};
+use highwater_types::{
+    BrokerId, ErrorCode, GroupId, MemberId, Offset, PartitionId, RequestError, TopicId, TopicPartition,
+};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 pub use self::calls::NodeCalls;
 use self::led::LedSharePartition;
@@ -58,6 +61,8 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const REDRIVE_OFFSETS_MAX: usize = 1000;
 /// The most groups and topics whose counters are kept after their share-partitions are unloaded.
 const TOTALS_MAX: usize = 10_000;
+/// The memory of a share-partition has room for so many sessions, on average.
+const SESSIONS_PER_PARTITION: usize = 4;
 
 /// The share sessions and share-partitions of one broker.
 pub struct ShareRequests {
@@ -73,6 +78,10 @@ pub struct ShareRequests {
     session_slots: FairSlots<ShareOwner>,
     /// Shares `limits.share_partitions_max` among users. A share-partition counts for the user who has loaded it.
     partition_slots: FairSlots<ShareOwner>,
+    /// Has a slot for each partition of each session.
+    session_partition_slots: FairSlots<ShareOwner>,
+    /// Limits the calls that are in flight to each broker.
+    call_permits: Mutex<BTreeMap<BrokerId, Arc<Semaphore>>>,
     led: Mutex<LedSharePartitions>,
     /// The number of records in all windows.
     window_records: AtomicUsize,
@@ -123,6 +132,13 @@ impl ShareRequests {
             session_slots: FairSlots::new(limits.share_sessions_max),
             large_reads: Budget::new(limits.share_batch_bytes_max),
             partition_slots: FairSlots::new(limits.share_partitions_max),
+            session_partition_slots: FairSlots::new(
+                limits
+                    .share_partitions_max
+                    .saturating_mul(SESSIONS_PER_PARTITION)
+                    .saturating_add(limits.share_sessions_max),
+            ),
+            call_permits: Mutex::default(),
             limits,
             sessions: Mutex::default(),
             led: Mutex::default(),
@@ -266,6 +282,11 @@ impl ShareRequests {
     /// Returns the number of records in all windows, and the memory of the batches that they keep.
     pub(crate) fn memory_use(&self) -> (usize, usize) {
         (self.window_records.load(Ordering::Relaxed), self.cached_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns the number of share-partitions.
+    pub(crate) fn partition_count(&self) -> usize {
+        self.led.lock().loaded.len()
     }
 
     /// Returns the number of open sessions.

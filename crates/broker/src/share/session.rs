@@ -3,13 +3,15 @@
 //! A member has at most one session here. Its locks belong to the member, so a new session takes them over. Only the
 //! user who has opened a session can use or replace it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use highwater_coordination::share::{FetchLimit, SaveNumber, SessionEnd};
-use highwater_security::{Operation, Principal};
+use highwater_limits::Slot;
+use highwater_security::{Operation, Principal, ShareOwner};
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::share::ShareStart;
 use highwater_types::{ErrorCode, GroupId, MemberId, RequestError, TopicPartition};
@@ -43,7 +45,7 @@ pub(super) struct SessionState {
     /// Cancelled when the session is closed, lost or replaced.
     pub ended: CancellationToken,
     /// The partitions in which the member may have locks.
-    partitions: Mutex<BTreeSet<TopicPartition>>,
+    partitions: Mutex<BTreeMap<TopicPartition, Arc<Slot<ShareOwner>>>>,
 }
 
 /// Acknowledgements that are applied, and wait for their saves.
@@ -87,7 +89,7 @@ impl ShareRequests {
                 current.ended.cancel();
                 (current.partitions.lock().clone(), Some(current.arrival))
             }
-            None => (BTreeSet::new(), None),
+            None => (BTreeMap::new(), None),
         };
         let slot = sessions.remove(&key).map(|open| open.slot);
         let slot = slot.or_else(|| self.session_slots.try_acquire(caller.share_owner())).ok_or_else(|| {
@@ -98,7 +100,7 @@ impl ShareRequests {
             );
             RequestError::new(ErrorCode::ShareSessionLimitReached, why)
         })?;
-        for led in partitions.iter().filter_map(|tp| self.loaded(&group, *tp)) {
+        for led in partitions.keys().filter_map(|tp| self.loaded(&group, *tp)) {
             led.update(|loaded| replaced.inspect(|arrival| loaded.remove_session(*arrival)));
         }
         let arrival = self.arrivals.fetch_add(1, Relaxed);
@@ -184,7 +186,10 @@ impl ShareSession {
         let find = |tp: TopicPartition| {
             permissions.check(tp.topic)?;
             let led = self.shares.find(caller, self.group(), tp, self.default_start)?;
-            self.state.partitions.lock().insert(tp);
+            if let Entry::Vacant(new) = self.state.partitions.lock().entry(tp) {
+                let slot = self.shares.session_partition_slots.try_acquire(caller.share_owner());
+                new.insert(Arc::new(slot.ok_or_else(|| self.shares.too_many_share_partitions(self.group(), tp))?));
+            }
             Ok(led)
         };
         partitions.map(find).collect()
@@ -268,7 +273,7 @@ impl ShareSession {
             Some((led, save))
         };
         let partitions = std::mem::take(&mut *self.state.partitions.lock());
-        partitions.into_iter().filter_map(release).collect()
+        partitions.into_keys().filter_map(release).collect()
     }
 }
 

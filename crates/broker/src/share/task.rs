@@ -47,6 +47,8 @@ impl Drop for Subscribed<'_> {
 }
 
 /// Runs a share-partition until its leader epoch ends, the coordinator rejects it, or it is idle.
+///
+/// The futures of calls and look-ups are boxed, so that they take no memory while the share-partition only waits.
 pub(super) fn run(led: Arc<LedSharePartition>, default_start: ShareStart) -> impl Future<Output = ()> {
     let guard = UnloadOnDrop(led);
     async move {
@@ -55,7 +57,7 @@ pub(super) fn run(led: Arc<LedSharePartition>, default_start: ShareStart) -> imp
         let loaded = tokio::select! {
             biased;
             error = led.follow_log() => Err(error),
-            loaded = led.load(default_start) => loaded,
+            loaded = Box::pin(led.load(default_start)) => loaded,
         };
         match loaded {
             Ok(loaded) => led.set_loaded(loaded),
@@ -81,7 +83,7 @@ impl LedSharePartition {
             never = self.write_dead_letters() => match never {},
         });
         if let Some(save) = self.update(|loaded| loaded.queue.save_of_changes()) {
-            let _ = self.wait_until_saved(save, Instant::now() + SAVE_TIMEOUT).await;
+            let _ = Box::pin(self.wait_until_saved(save, Instant::now() + SAVE_TIMEOUT)).await;
         }
     }
 
@@ -93,7 +95,7 @@ impl LedSharePartition {
             else {
                 std::future::pending::<!>().await
             };
-            let Ok(members) = self.members_at_coordinator().await else { continue };
+            let Ok(members) = Box::pin(self.members_at_coordinator()).await else { continue };
             for departed in holders.into_iter().filter(|holder| !members.iter().any(|id| id == holder.as_str())) {
                 let sessions = self.shares.sessions.lock();
                 let now = self.now();
@@ -148,8 +150,9 @@ impl LedSharePartition {
     ) -> Result<Loaded, RequestError> {
         let start_offset = match *start_offset {
             Some(offset) => offset,
-            None => *start_offset
-                .insert(self.find_start(default_start).await.map_err(|error| self.shares.partition_error(&error))?),
+            None => *start_offset.insert(
+                Box::pin(self.find_start(default_start)).await.map_err(|error| self.shares.partition_error(&error))?,
+            ),
         };
         // Each attempt has its own token, so that a delayed one can't make an earlier state the current one again.
         let token = self.shares.entropy.next_u64();
@@ -209,7 +212,7 @@ impl LedSharePartition {
                 self.save_needed.notified().await;
                 continue;
             };
-            match self.save_until_decided(token, save).await {
+            match Box::pin(self.save_until_decided(token, save)).await {
                 Ok(is_full) => self.update(|loaded| {
                     loaded.is_coordinator_full = is_full;
                     loaded.queue.on_save_committed();

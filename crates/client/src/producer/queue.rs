@@ -76,7 +76,7 @@ impl PartitionQueue {
             backoff,
             last_failure: None,
             sequences: SequenceNumbers::default(),
-            batch_bytes_hint: 4096,
+            batch_bytes_hint: 256,
         }
     }
 
@@ -155,6 +155,10 @@ impl PartitionQueue {
             if alone {
                 break;
             }
+        }
+        if self.ready.is_empty() {
+            // A producer of many partitions would otherwise keep a buffer for each.
+            self.ready = VecDeque::new();
         }
         self.in_flight = !taken.is_empty();
         taken

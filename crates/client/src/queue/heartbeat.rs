@@ -65,6 +65,9 @@ impl Heartbeats {
                     if let Some(assigned) = response.assignment.as_ref().map(from_wire)
                         && assigned != *assignment.borrow()
                     {
+                        if let Err(error) = self.client.read_memory.admit_partitions(group, assigned.len()) {
+                            return error;
+                        }
                         assignment.send_replace(assigned);
                     }
                     backoff.reset();

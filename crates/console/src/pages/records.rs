@@ -97,7 +97,7 @@ pub async fn download(
     // The name of a topic has no character that would end the file's name.
     let file = format!("attachment; filename=\"{topic}.jsonl\"");
     let lines = stream::try_unfold(Download::begin(context, topic).await?, |mut download| async move {
-        Ok(download.next_line().await?.map(|line| (line, download)))
+        Ok(download.next_piece().await?.map(|line| (line, download)))
     });
     Ok((
         [(CONTENT_TYPE, "application/x-ndjson".to_owned()), (CONTENT_DISPOSITION, file)],

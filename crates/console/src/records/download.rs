@@ -4,11 +4,13 @@
 //! partition's records have the order of their offsets, so that `highwater produce` restores the order of each key.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::io::{self, BufWriter, Write};
 use std::time::Duration;
 
 use highwater_client::ConsumerRecord;
-use highwater_record_tools::{RecordFormat, RecordSearch, StartPosition};
+use highwater_record_tools::{DecodedRecord, RecordFormat, RecordSearch, StartPosition};
 use highwater_types::{Offset, PartitionId, TopicId};
+use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
@@ -21,6 +23,9 @@ use crate::problem::Problem;
 /// A download fails if it does not advance for this long. That exceeds the default timeout of a transaction.
 const STALL_MAX: Duration = Duration::from_secs(90);
 const STALL_PAUSE: Duration = Duration::from_millis(200);
+/// The line of a larger record is sent in pieces. JSON can take six times the bytes of a record.
+const LARGE_RECORD_BYTES: usize = 2 << 20;
+const PIECE_BYTES: usize = 256 << 10;
 
 /// The records of a partition that are not read yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +63,37 @@ pub struct Download {
     stalled_since: Option<Instant>,
     /// The records that were read and not returned yet.
     records: std::vec::IntoIter<ConsumerRecord>,
+    /// The rest of the last large record.
+    large_line: Option<mpsc::Receiver<Vec<u8>>>,
+}
+
+/// Writes the line of a record on another thread, which waits while its last piece is not taken.
+fn write_in_pieces(decoded: DecodedRecord<'_>, partition_count: usize) -> mpsc::Receiver<Vec<u8>> {
+    let DecodedRecord { record, key, value, matched } = decoded;
+    let record = record.clone();
+    let (sender, pieces) = mpsc::channel(1);
+    tokio::task::spawn_blocking(move || {
+        let mut out = BufWriter::with_capacity(PIECE_BYTES, PieceWriter(sender));
+        let decoded = DecodedRecord { record: &record, key, value, matched };
+        // An error means that the download has ended.
+        let written = RecordFormat::Json.export(&mut out, &decoded, Some(partition_count));
+        let _ = written.and_then(|()| out.flush());
+    });
+    pieces
+}
+
+struct PieceWriter(mpsc::Sender<Vec<u8>>);
+
+impl Write for PieceWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
+        self.0.blocking_send(piece.to_vec()).map_err(io::Error::other)?;
+        Ok(piece.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl Download {
@@ -85,6 +121,7 @@ impl Download {
             partition_count: state.partitions.len(),
             stalled_since: None,
             records: Vec::new().into_iter(),
+            large_line: None,
             context,
             topic,
             request,
@@ -94,8 +131,14 @@ impl Download {
         Ok(download)
     }
 
-    /// Returns the next record as a line of JSON, once the viewer's quota allows it. `None`: that was all.
-    pub async fn next_line(&mut self) -> Result<Option<Vec<u8>>, Problem> {
+    /// Returns the next record as a line of JSON, or a piece of it, once the viewer's quota allows it. `None`: that was
+    /// all.
+    pub async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, Problem> {
+        if let Some(pieces) = &mut self.large_line
+            && let Some(piece) = pieces.recv().await
+        {
+            return Ok(Some(piece));
+        }
         let record = loop {
             match self.records.next() {
                 Some(record) => break record,
@@ -107,6 +150,10 @@ impl Download {
         // Decoding can take some milliseconds. Other tasks of this thread go on in between.
         yield_now().await;
         let (mut line, decoded) = (Vec::new(), decoder(&self.context)?.decode(&record).await);
+        if record.key.iter().chain(&record.value).map(|bytes| bytes.len()).sum::<usize>() > LARGE_RECORD_BYTES {
+            let pieces = self.large_line.insert(write_in_pieces(decoded, self.partition_count));
+            return Ok(pieces.recv().await);
+        }
         RecordFormat::Json.export(&mut line, &decoded, Some(self.partition_count)).expect("a vector takes all bytes");
         Ok(Some(line))
     }

@@ -28,7 +28,7 @@ pub const PAGE_LIMITS: ScanLimits =
     ScanLimits { records_max: 50, bytes_max: 64 << 20, time_max: Some(Duration::from_secs(3)) };
 /// The limits of a download.
 pub const DOWNLOAD_LIMITS: ScanLimits =
-    ScanLimits { records_max: 10_000, bytes_max: 64 << 20, time_max: Some(Duration::from_secs(10)) };
+    ScanLimits { records_max: 10_000, bytes_max: 8 << 20, time_max: Some(Duration::from_secs(10)) };
 /// The time within which the leaders must say where open transactions begin.
 const STABLE_OFFSETS_WAIT: Duration = Duration::from_secs(1);
 /// The largest number of words in a search. Each word is searched for in up to 64 MiB of records.

@@ -66,7 +66,8 @@ impl Calls {
         let _slot = self.slots.try_acquire(caller.share_owner()).ok_or_else(|| {
             throttled(&format!("this client has reached its share of the {CALLS_MAX} concurrent calls of Groups"))
         })?;
-        let running = Box::pin(call(state.client_for(caller).await.map_err(status)?));
+        let memory = state.sessions.empty_charge(caller.share_owner());
+        let running = Box::pin(call(state.client_for(caller, memory.into()).await.map_err(status)?));
         let running = state.ending.run_until_cancelled(timeout(CALL_TIMEOUT, running));
         let interrupted = |error| status(v1::Error { outcome_unknown: effect == Effect::Change, ..error });
         let message = match state.availability.guard(running).await? {

@@ -174,7 +174,8 @@ impl Publication<'_> {
     /// number, so a client that used a token twice would otherwise lose records without an error. Records that
     /// retention or compaction has removed can't be compared.
     async fn log_differs(&self, batch: &RequestBatch, base: Offset) -> Result<bool, ConsumeError> {
-        let Ok(client) = self.state.node_reader(self.caller).await else { return Ok(false) };
+        let memory = self.state.sessions.empty_charge(self.caller.share_owner());
+        let Ok(client) = self.state.node_reader(memory.into()).await else { return Ok(false) };
         let mut consumer =
             client.consumer(consumer_config(&self.state.limits).isolation(IsolationLevel::ReadUncommitted));
         let name = self.topic.name.as_str();

@@ -3,6 +3,7 @@
 mod token;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use crate::caller::Caller;
 use crate::error::{IntoError as _, invalid};
 use crate::read::token::ReadPosition;
 use crate::responses::HEARTBEAT_INTERVAL;
+use crate::session_memory::SessionCharge;
 use crate::stalls::StallReporter;
 use crate::wire;
 
@@ -29,6 +31,7 @@ pub(crate) const POLL_WAIT: Duration = Duration::from_millis(250);
 pub(crate) struct Reading {
     caller: Caller,
     consumer: Consumer,
+    memory: Arc<SessionCharge>,
     topic: String,
     /// `None` if the call follows the topic.
     bounds: Option<BoundedRead>,
@@ -51,12 +54,19 @@ impl Reading {
     pub async fn open(
         client: &Client,
         caller: Caller,
+        memory: Arc<SessionCharge>,
         request: v1::ReadRequest,
         limits: &GatewayLimits,
     ) -> Result<Self, v1::Error> {
         let isolation = wire::parse_isolation(request.isolation_level)?;
         let resumed = ReadPosition::from_token(&request.resume_token)?;
         let starts = parse_starts(&request, resumed.as_ref())?;
+        memory.cover_stream(match &starts {
+            StartPositions::Some(starts) => starts.len(),
+            StartPositions::All(_) | StartPositions::Resumed(_) => {
+                client.metadata().topic(&request.topic).map_or(0, |topic| topic.partitions.len())
+            }
+        })?;
         let mut consumer = client.consumer(consumer_config(limits).isolation(isolation));
         let assigned = match &starts {
             StartPositions::All(at) => consumer.assign_topic(&request.topic, *at).await,
@@ -80,6 +90,7 @@ impl Reading {
         Ok(Self {
             caller,
             consumer,
+            memory,
             topic: request.topic,
             bounds,
             position: ReadPosition {
@@ -100,6 +111,8 @@ impl Reading {
     /// Returns the next response, or `None` at the end. There is at least one. Fails if the client may no longer read
     /// the topic, or if a call that does not follow the topic is stalled.
     pub async fn next(&mut self) -> Result<Option<v1::ReadResponse>, v1::Error> {
+        // The topic may have got further partitions.
+        self.memory.cover_stream(self.position.positions.len() + self.position.unresolved.len())?;
         loop {
             if self.is_at_end().await? {
                 return Ok((!self.has_responded).then(|| self.respond(Vec::new(), None)));

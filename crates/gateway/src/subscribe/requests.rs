@@ -71,8 +71,8 @@ async fn join(
         return Err(status(invalid("the first request of a subscribed stream must be a join")));
     };
     caller.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;
-    responses.hold(state.admit_stream(&caller).map_err(status)?);
-    let client = state.client_for(&caller).await.map_err(status)?;
+    let (slot, client) = state.admit_reader(&caller).await.map_err(status)?;
+    responses.hold(slot);
     let (config, subscription) = member_config(&join, state).map_err(status)?;
     let mut consumer = client.group_consumer(config).map_err(|error| status(invalid(error.to_string())))?;
     let member_id = consumer.group_metadata().member_id;

@@ -6,18 +6,21 @@
 //! Once a stream has had a transaction, all its commits are transactions. A plain commit that arrives late could move
 //! the group back over records whose output is stored.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use highwater_client::{
-    ErrorCode, GroupCommitter, GroupMetadata, OffsetToCommit, TransactionError, TransactionalProducer,
+    ErrorCode, GroupCommitter, GroupMetadata, OffsetToCommit, TopicId, TransactionError, TransactionalProducer,
 };
 use highwater_proto::v1;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::caller::Caller;
 use crate::error::IntoError as _;
+use crate::session_memory::SessionCharge;
 use crate::state::GatewayState;
 use crate::subscribe::session::lost_partitions;
 use crate::transaction;
@@ -34,12 +37,16 @@ pub(super) struct Transactions {
     name: String,
     is_enabled: AtomicBool,
     producer: tokio::sync::Mutex<Option<TransactionalProducer>>,
+    memory: SessionCharge,
+    /// The number of partitions of each topic that the producer may have a queue for.
+    partitions: Mutex<BTreeMap<TopicId, usize>>,
 }
 
 impl Transactions {
     pub fn new(state: Arc<GatewayState>, caller: Caller, inherited: Option<&str>, member_id: &str) -> Self {
         let name = inherited.unwrap_or(member_id).to_owned();
-        Self { state, caller, name, is_enabled: inherited.is_some().into(), producer: Default::default() }
+        let (is_enabled, memory) = (inherited.is_some().into(), state.sessions.empty_charge(caller.share_owner()));
+        Self { state, caller, name, is_enabled, producer: Default::default(), memory, partitions: Mutex::default() }
     }
 
     /// Returns the name that the next stream inherits, if this one has transactions.
@@ -78,8 +85,11 @@ impl Transactions {
         let not_stored = |error: v1::Error| v1::Error { outcome_unknown: false, ..error };
         for output in output {
             self.caller.auto_create_topic(&output.topic).await;
-            self.state.find_topic(&output.topic).await?;
+            let topic = self.state.find_topic(&output.topic).await?;
+            self.partitions.lock().insert(topic.id, topic.partitions.len());
         }
+        let partitions = self.partitions.lock().values().sum();
+        self.memory.cover_producer(partitions, output.iter().map(|output| output.records.len()).sum())?;
         let mut kept = self.producer.lock().await;
         // After a failure or a cancellation, the next producer ends what this one has left open.
         let mut producer = match kept.take() {

@@ -116,14 +116,15 @@ async fn join(
         return Err(status(invalid("the first request of a work stream must be a join")));
     };
     caller.check_member(&join.group_id, join.topics.iter().map(String::as_str)).map_err(status)?;
-    responses.hold(state.admit_stream(caller).map_err(status)?);
+    let (slot, client) = state.admit_reader(caller).await.map_err(status)?;
+    responses.hold(slot);
     let config = QueueConfig::new(&join.group_id, &join.topics)
         .prefetch(state.limits.work_records_max)
         .prefetch_bytes(state.limits.prefetch_bytes)
         .decompressed_bytes_max(read::consumer_config(&state.limits).decompressed_bytes_max)
         .credit(Some(0))
         .client_id(join.client_id.clone());
-    let worker = state.client_for(caller).await.map_err(status)?.queue_worker(config);
+    let worker = client.queue_worker(config);
     Ok((join, worker.map_err(|error| status(invalid(error.to_string())))?))
 }
 

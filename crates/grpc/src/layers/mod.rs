@@ -7,3 +7,4 @@ pub(crate) mod read_ahead;
 pub(crate) mod request_count;
 pub(crate) mod request_memory;
 pub(crate) mod request_time;
+mod waiting_request;

@@ -93,7 +93,8 @@ impl<T: AsyncRead + Unpin> AsyncRead for ReadAheadLimit<T> {
         self.frames.scan(&buf.filled()[before..], |frame| bytes += frame.data_bytes());
         if bytes > 0 {
             self.has_new_data = true;
-            self.connection.memory.unread.add(bytes, CONNECTION_WINDOW_BYTES as usize, || self.share());
+            let memory = &self.connection.memory;
+            memory.unread.add(bytes, CONNECTION_WINDOW_BYTES as usize, memory.allowance_bytes(), || self.share());
         }
         Poll::Ready(Ok(()))
     }

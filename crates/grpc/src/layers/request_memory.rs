@@ -3,10 +3,12 @@
 //! A decoder collects a message until it is complete. So each piece of a request's body is charged before the decoder
 //! gets it. The charge ends when the decoder has a whole message and asks for more.
 //!
-//! - Each connection has an allowance of [`ALLOWANCE_BYTES`]. So small requests never wait for other connections.
+//! - Each connection has an [allowance](ConnectionMemory::allowance_bytes). So small requests never wait for other
+//!   connections.
 //! - A message that does not fit takes a share of a [`Budget`](highwater_transport::Budget), which grows as the message
 //!   arrives. Its stream waits while the budget, or its user's share of it, has no room. The connection is closed if it
 //!   sends too slowly while others wait.
+//! - A complete message then counts as a [`WaitingRequest`], until its call responds.
 //!
 //! **No deadlock**
 //! - One message at a time may exceed the budget, so half-received messages do not wait for each other.
@@ -16,8 +18,8 @@
 //!   at most [`WAITING_STREAMS_MAX`] streams wait, and further streams are rejected.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -31,21 +33,61 @@ use highwater_types::{ErrorCode, RequestError};
 use http_body::Frame;
 use tonic::Status;
 use tonic::body::Body;
+use tower::{Layer, Service};
 
 use crate::layers::budget_wait::wait_in_task;
 use crate::layers::request_count::CallCounter;
+use crate::layers::waiting_request::WaitingRequest;
 
 /// HTTP/2 flow control: the bytes that a peer may send ahead on one stream, and on one connection.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// The bytes of requests that a connection may be receiving without a share of the budget.
-const ALLOWANCE_BYTES: usize = 256 << 10;
 /// The number of streams of a connection that may wait for the budget. Their unread bytes leave room for one more
 /// stream in the connection's HTTP/2 window.
 const WAITING_STREAMS_MAX: usize = (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES) as usize - 1;
 
+#[derive(Clone)]
+pub(crate) struct RequestMemoryLayer(pub Arc<Clients>);
+
+impl<S> Layer<S> for RequestMemoryLayer {
+    type Service = RequestMemoryService<S>;
+
+    fn layer(&self, inner: S) -> Self::Service {
+        RequestMemoryService { clients: Arc::clone(&self.0), inner }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct RequestMemoryService<S> {
+    clients: Arc<Clients>,
+    inner: S,
+}
+
+impl<S: Service<http::Request<Body>, Future: Send + 'static>> Service<http::Request<Body>> for RequestMemoryService<S> {
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<S::Response, S::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let waiting = Arc::default();
+        let response = self.inner.call(charge_request(&self.clients, request, Arc::downgrade(&waiting)));
+        Box::pin(async move {
+            let _waiting = waiting;
+            response.await
+        })
+    }
+}
+
 /// Wraps the body of `request`, so that its bytes are charged to its connection, and its messages are counted.
-pub(crate) fn charge_request(clients: &Clients, mut request: http::Request<Body>) -> http::Request<Body> {
+fn charge_request(
+    clients: &Clients,
+    mut request: http::Request<Body>,
+    waiting: Weak<OnceLock<WaitingRequest>>,
+) -> http::Request<Body> {
     let Some(connection) = request.extensions().get::<ConnectionInfo>() else { return request };
     let memory = Arc::clone(&connection.memory);
     let counter = CallCounter::new(clients, &request);
@@ -57,7 +99,7 @@ pub(crate) fn charge_request(clients: &Clients, mut request: http::Request<Body>
     if let Some(user) = &user {
         memory.first_caller.get_or_init(|| user.clone());
     }
-    request.map(|body| Body::new(ChargedBody::new(body, memory, user, counter)))
+    request.map(|body| Body::new(ChargedBody { waiting, ..ChargedBody::new(body, memory, user, counter) }))
 }
 
 /// Tracks the boundaries between the gRPC messages of a stream.
@@ -124,7 +166,7 @@ impl StreamCharge {
         let counts = &self.memory.requests;
         if self.share.is_none() {
             let more = bytes - self.allowance_bytes;
-            let add = |used: usize| Some(used + more).filter(|sum| *sum <= ALLOWANCE_BYTES);
+            let add = |used: usize| Some(used + more).filter(|sum| *sum <= self.memory.allowance_bytes());
             if more == 0 || counts.bytes_without_budget.try_update(Relaxed, Relaxed, add).is_ok() {
                 self.allowance_bytes = bytes;
                 return Poll::Ready(Ok(()));
@@ -216,12 +258,31 @@ struct ChargedBody {
     next_piece: Option<Bytes>,
     /// True if a message ended in the piece that was passed on last.
     has_message_ended: bool,
+    /// The place for the charge of the first message. It ends with the response of a call, or with the first response
+    /// headers of a stream.
+    waiting: Weak<OnceLock<WaitingRequest>>,
 }
 
 impl ChargedBody {
     fn new(body: Body, memory: Arc<ConnectionMemory>, user: Option<ShareOwner>, counter: Option<CallCounter>) -> Self {
         let charge = StreamCharge { memory, user, allowance_bytes: 0, share: None };
-        Self { body, bounds: MessageBounds::default(), charge, counter, next_piece: None, has_message_ended: false }
+        Self {
+            body,
+            bounds: MessageBounds::default(),
+            charge,
+            counter,
+            next_piece: None,
+            has_message_ended: false,
+            waiting: Weak::new(),
+        }
+    }
+
+    /// Charges the call for its first message, of `bytes`. Fails if its user has no room.
+    fn charge_until_response(&mut self, bytes: usize) -> Result<(), Status> {
+        let Some(waiting) = std::mem::take(&mut self.waiting).upgrade() else { return Ok(()) };
+        let charged = WaitingRequest::admit(&self.charge.memory, self.charge.user.as_ref(), bytes)?;
+        waiting.get_or_init(|| charged);
+        Ok(())
     }
 }
 
@@ -243,6 +304,7 @@ impl http_body::Body for ChargedBody {
                 this.has_message_ended = messages > 0;
                 if this.has_message_ended {
                     this.charge.complete_message();
+                    this.charge_until_response(bytes)?;
                     if let Some(counter) = &this.counter {
                         counter.add(messages);
                     }

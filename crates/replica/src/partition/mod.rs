@@ -144,6 +144,8 @@ pub(crate) struct PartitionContext {
     /// The broker is much slower than the others.
     pub is_slow: AtomicBool,
     pub producer_admissions: SharedAdmissions,
+    /// The single permit for a search by time that has a large batch in memory.
+    pub large_search: Arc<tokio::sync::Semaphore>,
     /// Asks transaction coordinators. Unset until this broker can reach other brokers.
     pub verifier: OnceLock<Arc<dyn Verifier>>,
     pub metrics: Arc<ReplicaMetrics>,

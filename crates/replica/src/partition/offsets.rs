@@ -1,11 +1,12 @@
 //! Offset look-ups (ListOffsets) and deletion of records, at the leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use highwater_metadata::{NewestObject, TierCommit, Writer};
 use highwater_replication_core::EpochEnd;
-use highwater_storage::{NewestSearch, ReadError, TimestampFound, TimestampSearch};
+use highwater_storage::{BatchLimit, NewestSearch, ReadError, TimestampFound, TimestampSearch};
 use highwater_tier::Tier;
 use highwater_types::mutation::{self, Mutation};
 use highwater_types::reach::{self, Mark};
@@ -18,6 +19,8 @@ use super::{LockedState, Partition, PartitionError};
 
 /// Number of times that a search is planned, if retention or compaction removes its files meanwhile.
 const SEARCHES_MAX: usize = 3;
+/// A search that meets a larger batch begins again, once no other search of this broker has one in memory.
+const SEARCH_BATCH_BYTES_MAX: usize = 2 << 20;
 /// Timeout for all in-sync replicas to delete the same records.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -72,10 +75,10 @@ enum Search {
 }
 
 impl Search {
-    async fn run(self) -> Result<Option<TimestampFound>, ReadError> {
+    async fn run(self, limit: BatchLimit) -> Result<Option<TimestampFound>, ReadError> {
         match self {
-            Self::Timestamp(search) => search.run().await,
-            Self::Newest(search) => search.run().await,
+            Self::Timestamp(search) => search.run(limit).await,
+            Self::Newest(search) => search.run(limit).await,
         }
     }
 }
@@ -100,6 +103,7 @@ impl Partition {
         deadline: SearchDeadline,
     ) -> Result<FoundOffset, PartitionError> {
         let mut searches = 0;
+        let mut limit = BatchLimit::Bytes(SEARCH_BATCH_BYTES_MAX);
         loop {
             let look_up = self.lock().look_up(self.context.me, asked, at, isolation)?;
             let (search, tier, leader_epoch, certain) = match look_up {
@@ -107,7 +111,7 @@ impl Partition {
                 OffsetLookUp::Search { search, tier, leader_epoch, certain } => (search, tier, leader_epoch, certain),
             };
             searches += 1;
-            let found = match (search.run().await, tier) {
+            let found = match (search.run(limit.clone()).await, tier) {
                 (Ok(local), Some(tier)) => Ok(self.search_tier(tier, at, local, deadline).await?.or(local)),
                 (local, _) => local,
             };
@@ -121,6 +125,10 @@ impl Partition {
                 Ok(None) if !certain => return Err(PartitionError::OffsetNotAvailable),
                 Ok(None) => {
                     return Ok(FoundOffset { offset: None, timestamp: TimestampMs::NONE, leader_epoch });
+                }
+                Err(ReadError::LargeBatch(_)) => {
+                    let permit = Arc::clone(&self.context.large_search).acquire_owned().await;
+                    limit = BatchLimit::Permit(Arc::new(permit.expect("the semaphore is never closed")));
                 }
                 Err(ReadError::Gone) if searches < SEARCHES_MAX => self.pause_for_missing_file().await,
                 Err(ReadError::Corrupt(range)) => {

@@ -8,7 +8,7 @@ use highwater_proto::v1::data_client::DataClient;
 use highwater_proto::v1::{Acks, FetchRequest, ListOffsetsRequest};
 use highwater_settings::SecurityProtocol;
 use highwater_storage::sim::SimDisk;
-use highwater_transport::{SMALL_RESPONSE_BYTES, TooSlow};
+use highwater_transport::{LARGE_ALLOWANCE_BYTES, TooSlow};
 use highwater_types::TopicPartition;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -186,7 +186,7 @@ async fn readers_that_do_not_read_hold_bounded_memory_delay_nobody_and_are_close
         consumer.send(fetch_all(tp)).await;
         consumer.next_response().await.partitions[0].records.len()
     };
-    assert!((1..=SMALL_RESPONSE_BYTES).contains(&read().await));
+    assert!((1..=LARGE_ALLOWANCE_BYTES).contains(&read().await));
     assert!(budgets.unsent_bytes() < 3 * MIB);
     // Followers share this budget with consumers.
     drop(soon(test.read_budget.acquire(usize::MAX)).await);

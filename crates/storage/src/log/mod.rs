@@ -46,7 +46,7 @@ pub use arrival::SegmentArrival;
 pub use copy::{CopyEnd, CopyProgress, CopySource, LogCopy};
 pub use discard::{DiscardJob, Replacement};
 pub use newest::NewestSearch;
-pub use read::{FileRead, ReadPlan, TimestampFound, TimestampSearch, find_in_batch};
+pub use read::{BatchLimit, FileRead, ReadPlan, TimestampFound, TimestampSearch, find_in_batch};
 pub(crate) use repair::copy_range;
 pub use repair::{RepairJob, Repaired};
 pub use restore::{LogFiles, RestoredFiles};

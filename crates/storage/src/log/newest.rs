@@ -3,12 +3,10 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use highwater_record::Batch;
 use highwater_types::{Offset, TimestampMs};
 
 use super::Log;
-use super::read::{DECOMPRESSED_BYTES_MAX, SearchError, TimestampFound, next_visible_batch, search_segment};
+use super::read::{BatchLimit, SearchError, TimestampFound, next_visible_batch, search_segment};
 use crate::disk::{self, Disk};
 use crate::error::{CorruptRange, ReadError};
 use crate::index::{self, OffsetIndex};
@@ -63,7 +61,7 @@ pub struct NewestSearch {
 impl NewestSearch {
     /// Returns the record with the greatest timestamp from the log's start up to the limit. If several have it, returns
     /// the first of them. Fails if some of these records are corrupt, because they may be the newest.
-    pub async fn run(self) -> Result<Option<TimestampFound>, ReadError> {
+    pub async fn run(self, limit: BatchLimit) -> Result<Option<TimestampFound>, ReadError> {
         if let Some(range) = self.corruption {
             return Err(ReadError::Corrupt(range));
         }
@@ -74,12 +72,13 @@ impl NewestSearch {
             if newer_of(best, Some(upper)) == best && best.is_some() {
                 continue;
             }
-            let disk = Arc::clone(&self.disk);
+            let (disk, limit) = (Arc::clone(&self.disk), limit.clone());
             let segment = sealed.segment.clone();
             let first = self.start;
             let below = self.below;
             let found =
-                disk::run_on(&*self.disk, move || newest_in_segment(&*disk, &sealed, indexed, first, below)).await;
+                disk::run_on(&*self.disk, move || newest_in_segment(&*disk, &sealed, indexed, first, below, &limit))
+                    .await;
             let found = found.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.in_segment(&segment))?;
             best = newer_of(best, found);
         }
@@ -99,6 +98,7 @@ fn newest_in_segment(
     indexed: Option<Option<NewestByIndex>>,
     first: Offset,
     below: Offset,
+    limit: &BatchLimit,
 ) -> Result<Option<TimestampFound>, SearchError> {
     let indexed = match indexed {
         Some(indexed) => indexed,
@@ -114,7 +114,7 @@ fn newest_in_segment(
         let end = indexed.end.min(below);
         // The record that the index refers to may lie before the log's start. It may have been removed by compaction.
         // Then the whole segment is scanned.
-        if let Some(one) = search_segment(disk, sealed, Some(indexed.search_from), indexed.newest, first, end)? {
+        if let Some(one) = search_segment(disk, sealed, Some(indexed.search_from), indexed.newest, first..end, limit)? {
             found = Some(one);
             scan_from = indexed.scan_from;
         }
@@ -122,7 +122,7 @@ fn newest_in_segment(
             return Ok(found);
         }
     }
-    Ok(newer_of(found, newest_by_scan(disk, sealed, scan_from, first, below)?))
+    Ok(newer_of(found, newest_by_scan(disk, sealed, scan_from, first, below, limit)?))
 }
 
 /// Finds the newest record from the batch at `from` on, by looking at every batch. `from` may be a wrong index entry.
@@ -132,30 +132,23 @@ fn newest_by_scan(
     from: BatchPosition,
     first: Offset,
     below: Offset,
+    limit: &BatchLimit,
 ) -> Result<Option<TimestampFound>, SearchError> {
     let file = sealed.segment.file(disk)?;
     let from =
         locate_batch(&*file, (sealed.base(), sealed.end), sealed.len, &[from], from.0)?.unwrap_or_else(|stop| stop);
     let mut scanner = Scanner::new(&*file, from.1, from.0, sealed.len).with_end_offset(Some(sealed.end));
     let mut best: Option<TimestampFound> = None;
-    while let Some((header, position)) = next_visible_batch(&mut scanner, sealed.end, first..below)? {
+    while let Some((header, position)) = next_visible_batch(&mut scanner, sealed.end, first..below, limit)? {
         if header.record_count > 0 && best.is_none_or(|best| header.max_timestamp > best.timestamp) {
-            let bytes = scanner.batch_bytes(position, &header)?;
-            best = newer_of(best, newest_in_batch(bytes, first, below));
+            let records = limit.records(scanner.batch_bytes(position, &header)?)?;
+            best = records
+                .filter(|record| (first..below).contains(&record.offset))
+                .map(|record| TimestampFound { offset: record.offset, timestamp: record.timestamp })
+                .fold(best, |best, one| newer_of(best, Some(one)));
         }
     }
     Ok(best)
-}
-
-fn newest_in_batch(bytes: Bytes, first: Offset, below: Offset) -> Option<TimestampFound> {
-    let records = Batch::from_bytes(bytes).and_then(|batch| batch.records(DECOMPRESSED_BYTES_MAX)).ok()?;
-    let visible = records
-        .without_headers()
-        .map_while(Result::ok)
-        .filter(|record| record.offset >= first && record.offset < below);
-    visible
-        .map(|record| TimestampFound { offset: record.offset, timestamp: record.timestamp })
-        .fold(None, |best, one| newer_of(best, Some(one)))
 }
 
 impl Log {

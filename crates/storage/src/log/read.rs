@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use highwater_record::{Batch, BatchHeader, EpochHistory, HEADER_LEN};
+use highwater_record::{Batch, BatchError, BatchHeader, EpochHistory, HEADER_LEN, Record};
 use highwater_types::{Offset, TimestampMs};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::Log;
 use crate::disk::{self, Disk, DiskFile, DiskJob, READ_AHEAD_BYTES};
@@ -19,7 +20,7 @@ use crate::segment::{BatchPosition, SealedSegment, Segment, locate_batch};
 use crate::time_index::{self, TimeIndex};
 
 /// The most bytes to which a batch is decompressed in a search by timestamp.
-pub(super) const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
+const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 
 /// The way in which a read is served.
 pub enum ReadPlan {
@@ -271,6 +272,36 @@ pub struct TimestampFound {
     pub timestamp: TimestampMs,
 }
 
+/// The size of the largest batch that a search reads, also after decompression. At a larger one, the search fails with
+/// [`ReadError::LargeBatch`]. The default has no limit.
+#[derive(Clone, Default)]
+pub enum BatchLimit {
+    #[default]
+    None,
+    Bytes(usize),
+    /// The permit for batches of any size. A disk thread keeps it, also if the search is cancelled.
+    Permit(Arc<OwnedSemaphorePermit>),
+}
+
+impl BatchLimit {
+    const fn bytes(&self) -> usize {
+        match self {
+            Self::Bytes(bytes) => *bytes,
+            Self::None | Self::Permit(_) => usize::MAX,
+        }
+    }
+
+    /// Returns the records of a batch, without their headers. A corrupt batch has none.
+    pub(super) fn records(&self, bytes: Bytes) -> Result<impl Iterator<Item = Record>, SearchError> {
+        let records =
+            Batch::from_bytes(bytes).and_then(|batch| batch.records(self.bytes().min(DECOMPRESSED_BYTES_MAX)));
+        if let (Self::Bytes(_), Err(BatchError::DecompressedTooLarge { limit, .. })) = (self, &records) {
+            return Err(SearchError::LargeBatch(*limit));
+        }
+        Ok(records.into_iter().flat_map(|records| records.without_headers().map_while(Result::ok)))
+    }
+}
+
 /// A search by timestamp. Run it outside the log's lock.
 pub struct TimestampSearch {
     disk: Arc<dyn Disk>,
@@ -289,16 +320,17 @@ impl TimestampSearch {
     ///
     /// Fails if corrupt records come before it. Their timestamps are not known, and a consumer that began behind them
     /// would skip records without an error.
-    pub async fn run(self) -> Result<Option<TimestampFound>, ReadError> {
+    pub async fn run(self, limit: BatchLimit) -> Result<Option<TimestampFound>, ReadError> {
         let disk = self.disk.clone();
         for (sealed, start) in self.segments {
             let segment = sealed.segment.clone();
             let timestamp = self.timestamp;
             let first = self.start;
             let below = self.below;
-            let reader = disk.clone();
+            let (reader, limit) = (disk.clone(), limit.clone());
             let search =
-                disk::run_on(&*disk, move || search_segment(&*reader, &sealed, start, timestamp, first, below)).await;
+                disk::run_on(&*disk, move || search_segment(&*reader, &sealed, start, timestamp, first..below, &limit))
+                    .await;
             let found = search.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.in_segment(&segment))?;
             if found.is_some() {
                 return Ok(found);
@@ -311,6 +343,8 @@ impl TimestampSearch {
 /// Why the search in one segment failed.
 pub(super) enum SearchError {
     Corrupt(CorruptRange),
+    /// A batch has at least so many bytes.
+    LargeBatch(usize),
     Io(io::Error),
 }
 
@@ -325,6 +359,7 @@ impl SearchError {
     pub(super) fn in_segment(self, segment: &Segment) -> ReadError {
         match self {
             Self::Corrupt(range) => ReadError::Corrupt(range),
+            Self::LargeBatch(bytes) => ReadError::LargeBatch(bytes),
             Self::Io(source) if source.kind() == io::ErrorKind::NotFound => ReadError::Gone,
             Self::Io(source) => {
                 segment.note_read_error(&source);
@@ -340,8 +375,12 @@ pub(super) fn next_visible_batch(
     scanner: &mut Scanner<'_>,
     end: Offset,
     visible: Range<Offset>,
+    limit: &BatchLimit,
 ) -> Result<Option<(BatchHeader, u64)>, SearchError> {
     while scanner.expected_offset() < visible.end.min(end) {
+        if let Some(bytes) = scanner.next_batch_len()?.filter(|bytes| *bytes > limit.bytes()) {
+            return Err(SearchError::LargeBatch(bytes));
+        }
         let start = scanner.expected_offset();
         let next_good = match scanner.next()? {
             Scanned::Batch { header, .. } if header.next_offset() <= visible.start => continue,
@@ -360,16 +399,16 @@ pub(super) fn next_visible_batch(
     Ok(None)
 }
 
-/// Finds the first record of a segment whose timestamp is `timestamp` or later, from offset `first` on and below
-/// `below`.
+/// Finds the first record of a segment whose timestamp is `timestamp` or later, among the `visible` offsets.
 pub(super) fn search_segment(
     disk: &dyn Disk,
     sealed: &SealedSegment,
     start: Option<BatchPosition>,
     timestamp: TimestampMs,
-    first: Offset,
-    below: Offset,
+    visible: Range<Offset>,
+    limit: &BatchLimit,
 ) -> Result<Option<TimestampFound>, SearchError> {
+    let (first, below) = (visible.start, visible.end);
     let segment = &sealed.segment;
     let file = segment.file(disk)?;
     let candidate = match start {
@@ -383,9 +422,10 @@ pub(super) fn search_segment(
     let start = locate_batch(&*file, (segment.base, sealed.end), sealed.len, &[candidate], candidate.0)?
         .unwrap_or_else(|stop| stop);
     let mut scanner = Scanner::new(&*file, start.1, start.0, sealed.len).with_end_offset(Some(sealed.end));
-    while let Some((header, position)) = next_visible_batch(&mut scanner, sealed.end, first..below)? {
+    while let Some((header, position)) = next_visible_batch(&mut scanner, sealed.end, first..below, limit)? {
         if header.max_timestamp >= timestamp
-            && let Some(found) = find_in_batch(scanner.batch_bytes(position, &header)?, &header, timestamp, first)
+            && let Some(found) =
+                search_batch(scanner.batch_bytes(position, &header)?, &header, timestamp, first, limit)?
         {
             return Ok(Some(found).filter(|found| found.offset < below));
         }
@@ -400,22 +440,28 @@ pub fn find_in_batch(
     timestamp: TimestampMs,
     first: Offset,
 ) -> Option<TimestampFound> {
+    search_batch(bytes, header, timestamp, first, &BatchLimit::None).ok().flatten()
+}
+
+fn search_batch(
+    bytes: Bytes,
+    header: &BatchHeader,
+    timestamp: TimestampMs,
+    first: Offset,
+    limit: &BatchLimit,
+) -> Result<Option<TimestampFound>, SearchError> {
     use highwater_types::TimestampType;
     // Compaction leaves gaps between the offsets of records, and batches without records.
     let is_dense = header.record_count == header.last_offset_delta.saturating_add(1);
     if header.record_count == 0 {
-        return None;
+        return Ok(None);
     }
     if is_dense && header.attributes.timestamp_type() == TimestampType::LogAppendTime {
         let offset = header.base_offset.max(first);
-        return Some(TimestampFound { offset, timestamp: header.max_timestamp });
+        return Ok(Some(TimestampFound { offset, timestamp: header.max_timestamp }));
     }
-    let records = Batch::from_bytes(bytes).and_then(|batch| batch.records(DECOMPRESSED_BYTES_MAX)).ok()?;
-    records
-        .without_headers()
-        .map_while(Result::ok)
-        .find(|record| record.offset >= first && record.timestamp >= timestamp)
-        .map(|record| TimestampFound { offset: record.offset, timestamp: record.timestamp })
+    let found = limit.records(bytes)?.find(|record| record.offset >= first && record.timestamp >= timestamp);
+    Ok(found.map(|record| TimestampFound { offset: record.offset, timestamp: record.timestamp }))
 }
 
 impl Log {

@@ -4,11 +4,13 @@
 //! **Invariants**
 //! - The unsent responses to all clients fit into `limits.unsent_bytes_max`. Beyond that, each connection can have one
 //!   small response. So a consumer of small batches never waits for another connection to read.
+//! - What a connection may hold beyond the budgets is its [allowance](ConnectionMemory::allowance_bytes). Only as many
+//!   connections get a large one as fit into `limits.connection_buffer_bytes_max`.
 //! - Connections of other nodes do not count against these budgets, so clients can't hold up followers (T57).
 //!
 //! Example: the budget is 256 MiB, and a client asks for 56 MiB on each of ten connections, and reads nothing.
-//! 1. Four connections get their 56 MiB. The other six get [`SMALL_RESPONSE_BYTES`].
-//! 2. A consumer asks for 50 MiB. It gets [`SMALL_RESPONSE_BYTES`] immediately, and so again with each request.
+//! 1. Four connections get their 56 MiB. The other six get 256 KiB.
+//! 2. A consumer asks for 50 MiB. It gets 256 KiB immediately, and so again with each request.
 //! 3. The [watchdog](super::watchdog) closes the connections that do not read. The consumer gets 50 MiB again.
 
 use std::net::IpAddr;
@@ -25,13 +27,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::unread::UnreadData;
 use crate::budget::Budget;
 
-/// The most bytes of records in a response for which the budget has no room. A larger batch waits for a budget
-/// of its own.
-pub const SMALL_RESPONSE_BYTES: usize = 256 << 10;
+/// The allowance of a connection with large buffers.
+pub const LARGE_ALLOWANCE_BYTES: usize = 256 << 10;
+/// The allowance of the other connections. That is the smallest limit for frames that HTTP/2 permits.
+pub const SMALL_ALLOWANCE_BYTES: usize = 16 << 10;
+/// A connection has its allowance for a frame, for unread data, for requests and for a response.
+const LARGE_BUFFERS_BYTES: usize = 4 * LARGE_ALLOWANCE_BYTES;
 /// The longest wait for the connection's previous small response to be sent, before the budget is tried again.
 const SMALL_RESPONSE_WAIT: Duration = Duration::from_secs(1);
 /// The smallest budget for unread data. A user's share of it holds the whole HTTP/2 window of one connection.
-const UNREAD_BUDGET_MIN: usize = 32 << 20;
+const UNREAD_BUDGET_MIN: usize = 24 << 20;
 
 /// The budgets that the connections of all clients share.
 pub struct ClientBudgets {
@@ -43,6 +48,9 @@ pub struct ClientBudgets {
     pub requests: Budget,
     /// Limits the bytes that HTTP/2 has received, and that no stream has read yet.
     pub unread: FairBytes<ShareOwner>,
+    /// Limits the bytes of complete gRPC requests that wait for their response.
+    pub waiting: FairBytes<ShareOwner>,
+    large_buffers: Budget,
     /// Limits the log lines about connections that are closed for being slow.
     closings: LogLimiter,
 }
@@ -55,6 +63,8 @@ impl ClientBudgets {
             response_shortages: AtomicU64::new(0),
             requests: Budget::new(limits.produce_bytes_max),
             unread: FairBytes::new(limits.produce_bytes_max.max(UNREAD_BUDGET_MIN)),
+            waiting: FairBytes::new(limits.connection_buffer_bytes_max),
+            large_buffers: Budget::new(limits.connection_buffer_bytes_max),
             closings: LogLimiter::default(),
         })
     }
@@ -69,6 +79,11 @@ impl ClientBudgets {
     /// Returns the bytes that count against `limits.unsent_bytes_max` now.
     pub fn unsent_bytes(&self) -> usize {
         self.unsent_bytes.load(Relaxed)
+    }
+
+    /// Returns the bytes that count against `limits.connection_buffer_bytes_max` now.
+    pub fn buffer_bytes(&self) -> usize {
+        self.large_buffers.used() + self.waiting.used()
     }
 
     /// Returns whether responses that reserve no room beforehand have passed `limits.unsent_bytes_max`.
@@ -86,6 +101,8 @@ pub struct ConnectionMemory {
     pub(super) freed_bytes: AtomicU64,
     /// The single permit for a response beyond the budget.
     small_response: Arc<Semaphore>,
+    /// Decided once, when the connection first needs its allowance. `None`: the budget had no room.
+    large_buffers: OnceLock<Option<OwnedSemaphorePermit>>,
     pub requests: RequestCounts,
     pub unread: UnreadData,
     /// The sender of the connection's first authenticated gRPC call.
@@ -97,6 +114,8 @@ pub struct ConnectionMemory {
 pub struct RequestCounts {
     /// The bytes of requests that have no share of [`ClientBudgets::requests`].
     pub bytes_without_budget: AtomicUsize,
+    /// The bytes of complete requests that wait for their response.
+    pub bytes_waiting: AtomicUsize,
     /// The number of streams whose incomplete message has a share of the budget, or waits for one.
     pub streams_in_budget: AtomicUsize,
     /// The number of streams that wait for the budget.
@@ -118,10 +137,18 @@ impl ConnectionMemory {
             made_bytes: AtomicU64::new(0),
             freed_bytes: AtomicU64::new(0),
             small_response: Arc::new(Semaphore::new(1)),
+            large_buffers: OnceLock::new(),
             requests: RequestCounts::default(),
             unread: UnreadData::default(),
             first_caller: OnceLock::new(),
         })
+    }
+
+    /// Returns the size of a request or a response that the connection may have without room in a budget. It never
+    /// changes, because HTTP/2 keeps a buffer for the largest frame that it has allowed.
+    pub fn allowance_bytes(&self) -> usize {
+        let large = self.large_buffers.get_or_init(|| self.budgets.large_buffers.try_acquire(LARGE_BUFFERS_BYTES));
+        if large.is_some() { LARGE_ALLOWANCE_BYTES } else { SMALL_ALLOWANCE_BYTES }
     }
 
     /// Returns the user who is charged for the connection as a whole. That is its address until it has a caller.
@@ -156,8 +183,8 @@ impl ConnectionMemory {
         self.budgets.response_shortages.fetch_add(1, Relaxed);
     }
 
-    /// Waits until the connection may have a response of [`SMALL_RESPONSE_BYTES`] beyond the budget. Returns `None` if
-    /// the client has not read the previous one in time. The caller then tries the budget again.
+    /// Waits until the connection may have a response of its allowance beyond the budget. Returns `None` if the client
+    /// has not read the previous one in time. The caller then tries the budget again.
     pub async fn wait_for_small_response(self: &Arc<Self>) -> Option<ResponseShare> {
         let permit = Arc::clone(&self.small_response).acquire_owned();
         let permit = tokio::time::timeout(SMALL_RESPONSE_WAIT, permit).await.ok()?.ok()?;
@@ -214,6 +241,16 @@ impl Drop for ResponseShare {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_as_many_connections_have_large_buffers_as_fit() {
+        let budgets = ClientBudgets::new(&Limits { connection_buffer_bytes_max: 5 << 19, ..Limits::default() });
+        let connect = || ConnectionMemory::new(Arc::clone(&budgets));
+        let [first, second, late] = [(); 3].map(|()| connect());
+        assert_eq!([&first, &second, &late].map(|memory| memory.allowance_bytes() >> 10), [256, 256, 16]);
+        drop(first);
+        assert_eq!([late, connect()].map(|memory| memory.allowance_bytes() >> 10), [16, 256]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn beyond_the_budget_each_connection_has_one_small_response() {

@@ -20,18 +20,17 @@ use parking_lot::Mutex;
 
 use super::memory::ConnectionMemory;
 
-/// Unread data is charged in steps of this size. A connection with less than one step is always read.
-const STEP_BYTES: usize = 256 << 10;
-
-/// The unread data of one connection.
+/// The unread data of one connection. It is charged in steps of the connection's allowance, so a connection with less
+/// than one step is always read.
 #[derive(Default)]
 pub struct UnreadData(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     bytes: usize,
-    /// The charges against the user's share: one for each whole step of `bytes`.
-    charges: Vec<Charge<ShareOwner>>,
+    step_bytes: usize,
+    /// The charge for the whole steps of `bytes`. `None`: there is none.
+    charge: Option<Charge<ShareOwner>>,
     /// The connection's task, while it does not read from its socket.
     paused: Option<Waker>,
     streams: BTreeMap<u64, Arc<StreamWaker>>,
@@ -40,8 +39,10 @@ struct State {
 impl State {
     fn lower_to(&mut self, bytes: usize) {
         self.bytes = bytes;
-        self.charges.truncate(bytes / STEP_BYTES);
-        if let Some(connection) = self.paused.take_if(|_| self.charges.is_empty()) {
+        self.charge.take_if(|_| bytes < self.step_bytes);
+        if let Some(charge) = &mut self.charge {
+            charge.resize(bytes - bytes % self.step_bytes);
+        } else if let Some(connection) = self.paused.take() {
             connection.wake();
         }
     }
@@ -49,23 +50,25 @@ impl State {
 
 impl UnreadData {
     /// Counts `bytes` of complete DATA frames. `window` is the most that the connection can have buffered.
-    pub fn add(&self, bytes: usize, window: usize, share: impl Fn() -> ByteShare<ShareOwner>) {
+    pub fn add(&self, bytes: usize, window: usize, step_bytes: usize, share: impl Fn() -> ByteShare<ShareOwner>) {
         let mut state = self.0.lock();
-        state.bytes = window.min(state.bytes + bytes);
-        let steps = state.bytes / STEP_BYTES;
-        state.charges.resize_with(steps, || share().charge(STEP_BYTES));
+        let bytes = window.min(state.bytes + bytes);
+        (state.bytes, state.step_bytes) = (bytes, step_bytes);
+        if bytes >= step_bytes {
+            state.charge.get_or_insert_with(|| share().charge(0)).resize(bytes - bytes % step_bytes);
+        }
     }
 
     /// Returns whether any of the data counts against a user's share.
     pub fn is_charged(&self) -> bool {
-        !self.0.lock().charges.is_empty()
+        self.0.lock().charge.is_some()
     }
 
     /// Is ready if the connection may read from its socket. Otherwise its task is woken once its streams have read
     /// their data. It is not woken when other connections free memory, so it has to ask again after a while.
     pub fn poll_room(&self, cx: &Context<'_>, share: impl Fn() -> ByteShare<ShareOwner>) -> Poll<()> {
         let mut state = self.0.lock();
-        let has_room = state.charges.is_empty() || share().has_room(STEP_BYTES);
+        let has_room = state.charge.is_none() || share().has_room(state.step_bytes);
         state.paused = (!has_room).then(|| cx.waker().clone());
         if has_room { Poll::Ready(()) } else { Poll::Pending }
     }
@@ -147,7 +150,7 @@ mod tests {
         let memory = ConnectionMemory::unlimited();
         let (unread, cx) = (&memory.unread, Context::from_waker(Waker::noop()));
         let is_forgotten = || {
-            unread.add(STEP_BYTES, usize::MAX, || memory.budgets.unread.share(memory.owner(None)));
+            unread.add(100, usize::MAX, 100, || memory.budgets.unread.share(memory.owner(None)));
             unread.forget_discarded();
             !unread.is_charged()
         };

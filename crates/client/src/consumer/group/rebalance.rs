@@ -54,6 +54,8 @@ impl GroupConsumer {
                 continue;
             }
             self.rebalance.revoking = None;
+            let count = self.inner.shared.lock().iter().count() + plan.take.len();
+            self.inner.shared.client.read_memory.admit_partitions(&self.group.config.group_id, count)?;
             let Some((found, error)) = self.rebalance.starts.advance(&self.group, &plan.take) else { return Ok(()) };
             self.begin_reading(found);
             error.map_or(Ok(()), Err)?;

@@ -19,6 +19,9 @@
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use highwater_security::Principal;
@@ -33,8 +36,6 @@ use crate::apis::Call;
 
 /// The largest number of sessions.
 const SESSIONS_MAX: usize = 1_000;
-/// The largest number of partitions in all sessions together.
-const PARTITIONS_MAX: usize = 200_000;
 /// A session that was used within this time is not replaced by a new one.
 const UNUSED_MIN: Duration = Duration::from_secs(120);
 /// The session epoch of a request that neither has a session nor asks for one.
@@ -79,20 +80,25 @@ struct FetchSession {
 }
 
 /// The fetch sessions of a broker.
-#[derive(Default)]
 pub(crate) struct FetchSessions {
     cache: Mutex<SessionCache>,
+    /// A copy of [`SessionCache::partition_count`], for the broker's metrics.
+    reported_count: Arc<AtomicUsize>,
 }
 
-#[derive(Default)]
 struct SessionCache {
     /// The sessions by their ids.
     sessions: BTreeMap<i32, FetchSession>,
     /// Number of partitions in all sessions.
     partition_count: usize,
+    partition_count_max: usize,
 }
 
 impl FetchSessions {
+    pub(crate) fn new(partition_count_max: usize, reported_count: Arc<AtomicUsize>) -> Self {
+        Self { cache: Mutex::new(SessionCache::new(partition_count_max)), reported_count }
+    }
+
     /// Creates, continues or closes the session of `request`, as it asks for. Fails if the request lists too many
     /// partitions, or does not fit the session. Call [`put_back`](Self::put_back) with the response.
     pub(super) fn open(
@@ -119,6 +125,7 @@ impl FetchSessions {
             let random_id = || call.listener.api.env.entropy.below(i32::MAX as u64 - 1) as i32 + 1;
             let owner = SessionOwner { principal: principal.cloned(), address: call.client.peer };
             let session_id = if epoch == 0 { cache.create(owner, by_id, listed.count, random_id) } else { 0 };
+            self.reported_count.store(cache.partition_count, Relaxed);
             // The partitions of the closed session are freed without the lock.
             drop((cache, closed));
             return Ok(FetchContext::Full { session_id });
@@ -136,13 +143,19 @@ impl FetchSessions {
 
     /// Stores the partitions for the next request of a session, unless it was closed meanwhile.
     pub(super) fn put_back(&self, id: i32, partitions: Box<SessionPartitions>) {
-        if let Some(session) = self.cache.lock().sessions.get_mut(&id) {
+        let mut cache = self.cache.lock();
+        self.reported_count.store(cache.partition_count, Relaxed);
+        if let Some(session) = cache.sessions.get_mut(&id) {
             session.partitions = Some(partitions);
         }
     }
 }
 
 impl SessionCache {
+    fn new(partition_count_max: usize) -> Self {
+        Self { sessions: BTreeMap::new(), partition_count: 0, partition_count_max }
+    }
+
     /// Returns `id` if `principal` has opened that session. Otherwise returns 0, which no session has.
     fn id_if_owned(&self, id: i32, principal: Option<&Principal>) -> i32 {
         let is_owned = self.sessions.get(&id).is_some_and(|session| session.owner.principal.as_ref() == principal);
@@ -173,7 +186,7 @@ impl SessionCache {
     /// Closes sessions until there is space for a new one of `address` with this number of partitions. Returns `false`
     /// if no further session may be closed.
     fn make_space(&mut self, address: Option<IpAddr>, partitions: usize) -> bool {
-        while self.sessions.len() >= SESSIONS_MAX || self.partition_count + partitions > PARTITIONS_MAX {
+        while self.sessions.len() >= SESSIONS_MAX || self.partition_count + partitions > self.partition_count_max {
             let oldest = self.sessions.iter().min_by_key(|(_, session)| session.last_used);
             let unused = oldest.filter(|(_, session)| session.last_used.elapsed() >= UNUSED_MIN).map(|(id, _)| *id);
             match unused.or_else(|| self.session_beyond_share(address, partitions)) {
@@ -227,7 +240,7 @@ impl SessionCache {
         let session = self.sessions.get_mut(&id).ok_or(ResponseError::FetchSessionIdNotFound)?;
         self.partition_count = self.partition_count - session.partition_count + count;
         session.partition_count = count;
-        if count > partitions_max || self.partition_count > PARTITIONS_MAX {
+        if count > partitions_max || self.partition_count > self.partition_count_max {
             self.close(id);
             return Err(ResponseError::FetchSessionIdNotFound);
         }
@@ -244,6 +257,8 @@ mod tests {
     use super::super::SetReader;
     use super::*;
 
+    const PARTITIONS_MAX: usize = 200_000;
+
     fn alice_at(host: u8) -> SessionOwner {
         SessionOwner { principal: Some(Principal::user("alice")), address: Some(IpAddr::from([10, 0, 0, host])) }
     }
@@ -254,7 +269,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_has_to_state_the_next_epoch_of_its_session() {
-        let mut cache = SessionCache::default();
+        let mut cache = SessionCache::new(PARTITIONS_MAX);
         assert_eq!(create(&mut cache, 7), 7);
         let partitions =
             SessionPartitions::new(&Listed { topics: Vec::new(), count: 0 }, &[], &[], SetReader::default());
@@ -274,7 +289,7 @@ mod tests {
         for (count, result, left) in
             [(10, Ok(7), 10), (0, Ok(0), 0), (11, Err(ResponseError::FetchSessionIdNotFound), 0)]
         {
-            let mut cache = SessionCache::default();
+            let mut cache = SessionCache::new(PARTITIONS_MAX);
             create(&mut cache, 7);
             assert_eq!((cache.resize(7, count, 10), cache.partition_count), (result, left));
         }
@@ -282,7 +297,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_new_session_replaces_the_longest_unused_one_but_none_in_use() {
-        let mut cache = SessionCache::default();
+        let mut cache = SessionCache::new(PARTITIONS_MAX);
         for id in 1..=SESSIONS_MAX as i32 {
             assert_eq!(create(&mut cache, id), id);
             tokio::time::advance(Duration::from_millis(1)).await;
@@ -297,7 +312,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_session_does_not_exist_for_other_principals() {
-        let mut cache = SessionCache::default();
+        let mut cache = SessionCache::new(PARTITIONS_MAX);
         create(&mut cache, 7);
         assert_eq!(cache.id_if_owned(7, Some(&Principal::user("alice"))), 7);
         assert_eq!(cache.id_if_owned(7, Some(&Principal::user("mallory"))), 0);
@@ -306,7 +321,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_address_that_has_all_sessions_or_all_partitions_gives_up_half_of_them() {
         for (size, sessions) in [(1, SESSIONS_MAX), (10_000, PARTITIONS_MAX / 10_000)] {
-            let mut cache = SessionCache::default();
+            let mut cache = SessionCache::new(PARTITIONS_MAX);
             let mut ids = 1..;
             let mut count_new_sessions =
                 |host| ids.by_ref().take_while(|id| cache.create(alice_at(host), false, size, || *id) != 0).count();

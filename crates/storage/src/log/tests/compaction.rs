@@ -546,10 +546,10 @@ fn a_read_planned_before_a_compaction_must_be_planned_again() {
     let search = f.log.offset_for_timestamp(ms(0), Offset::MAX);
     f.compact(0).unwrap().unwrap();
     assert!(matches!(block_on(before.run()), Err(ReadError::Gone)));
-    assert!(matches!(block_on(search.run()), Err(ReadError::Gone)));
+    assert!(matches!(block_on(search.run(crate::BatchLimit::None)), Err(ReadError::Gone)));
     let read = split(block_on(plan(&f).run()).unwrap()).unwrap();
     assert!(read[0].header().is_filler() && read[0].header().next_offset() > offset(1));
-    let found = block_on(f.log.offset_for_timestamp(ms(0), Offset::MAX).run()).unwrap().unwrap();
+    let found = block_on(f.log.offset_for_timestamp(ms(0), Offset::MAX).run(crate::BatchLimit::None)).unwrap().unwrap();
     assert_eq!(found.offset, offset(8), "empty batches have no time");
 }
 

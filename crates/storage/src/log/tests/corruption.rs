@@ -179,7 +179,7 @@ fn missing_records_are_still_known_after_a_clean_restart() {
 
 /// Returns the offset of the first record from `time` on, or the corrupt range at which the search has failed.
 fn search(f: &Fixture, time: i64) -> Result<Option<i64>, CorruptRange> {
-    match block_on(f.log.offset_for_timestamp(ms(time), f.log.end_offset()).run()) {
+    match block_on(f.log.offset_for_timestamp(ms(time), f.log.end_offset()).run(crate::BatchLimit::None)) {
         Ok(found) => Ok(found.map(|found| found.offset.get())),
         Err(ReadError::Corrupt(range)) => Err(range),
         Err(error) => panic!("{error}"),
@@ -193,7 +193,10 @@ fn searches_do_not_skip_missing_records() {
     f.hardware.mount().remove_file(&f.path(12, "log")).unwrap();
     f.reopen(Crash::Process);
     assert_eq!((search(&f, 5_000), search(&f, 7_000)), (Ok(Some(10)), Err(range(12, 18))));
-    assert!(matches!(block_on(f.log.newest_record(offset(18)).run()), Err(ReadError::Corrupt(_))));
+    assert!(matches!(
+        block_on(f.log.newest_record(offset(18)).run(crate::BatchLimit::None)),
+        Err(ReadError::Corrupt(_))
+    ));
     f.repair_all(&all);
     assert_eq!(search(&f, 7_000), Ok(Some(14)));
 }
@@ -205,7 +208,10 @@ fn searches_report_the_corruption_that_they_find() {
         let (mut f, _) = committed();
         f.hardware.flip_bit(&f.path(6, "log"), byte, 7).unwrap();
         assert_eq!(search(&f, 3_000), Err(range(6, 8)), "byte {byte}");
-        assert!(matches!(block_on(f.log.newest_record(offset(8)).run()), Err(ReadError::Corrupt(_))), "byte {byte}");
+        assert!(
+            matches!(block_on(f.log.newest_record(offset(8)).run(crate::BatchLimit::None)), Err(ReadError::Corrupt(_))),
+            "byte {byte}"
+        );
         f.log.advance_start(offset(8)).unwrap();
         assert_eq!(search(&f, 3_000), Ok(Some(8)), "byte {byte}: deleted records do not matter");
     }

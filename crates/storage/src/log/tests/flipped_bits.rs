@@ -64,10 +64,15 @@ impl Fixture {
 
     /// Looks for the newest record below each of `limits`. Deletes all records in the end.
     fn results(&mut self, limits: &[Offset]) -> Results {
-        let search = |minute| block_on(self.log.offset_for_timestamp(ms(timestamp(minute)), Offset::MAX).run());
+        let search = |minute| {
+            block_on(self.log.offset_for_timestamp(ms(timestamp(minute)), Offset::MAX).run(crate::BatchLimit::None))
+        };
         let batches = self.all();
         let by_time = MINUTES.into_iter().map(|minute| search(minute).unwrap()).collect();
-        let newest = limits.iter().map(|below| block_on(self.log.newest_record(*below).run()).unwrap()).collect();
+        let newest = limits
+            .iter()
+            .map(|below| block_on(self.log.newest_record(*below).run(crate::BatchLimit::None)).unwrap())
+            .collect();
         let times = [6, 12, 18, 23].into_iter().flat_map(|minute| [timestamp(minute), timestamp(minute) + 1]);
         let starts = times.map(|time| {
             self.log.apply_retention(ms(time + RETENTION_MS), self.log.end_offset()).unwrap();
@@ -157,7 +162,8 @@ fn a_segment_with_a_corrupt_time_index_keeps_its_newest_time_when_it_is_truncate
     (0..8).for_each(|minute| _ = f.append(batch(1, 10, timestamp(minute))));
     f.hardware.flip_bit(&f.path(0, "timeindex"), 2, 0).unwrap();
     f.log.truncate_to(offset(4)).unwrap();
-    let found = block_on(f.log.offset_for_timestamp(ms(timestamp(1)), Offset::MAX).run()).unwrap();
+    let found =
+        block_on(f.log.offset_for_timestamp(ms(timestamp(1)), Offset::MAX).run(crate::BatchLimit::None)).unwrap();
     assert_eq!(found.map(|found| found.offset), Some(offset(1)));
 }
 
@@ -208,7 +214,7 @@ fn a_corrupt_batch_with_the_newest_timestamp_keeps_its_segment_before_and_after_
     assert_eq!(f.log.apply_retention(ms(BEGIN), offset(3)).unwrap(), []);
     f.repair_all(&all);
     assert_eq!(f.log.apply_retention(ms(BEGIN), offset(3)).unwrap(), []);
-    let found = block_on(f.log.offset_for_timestamp(ms(BEGIN), Offset::MAX).run()).unwrap();
+    let found = block_on(f.log.offset_for_timestamp(ms(BEGIN), Offset::MAX).run(crate::BatchLimit::None)).unwrap();
     assert_eq!(found.map(|found| found.offset), Some(offset(1)));
 }
 

@@ -150,7 +150,9 @@ fn the_indexes_of_a_long_segment_stay_small_and_find_every_record() {
         f.drop_cache();
         for at in (0..f.log.end_offset().get()).step_by(97) {
             let batches = split(f.read_limited(at, Offset::MAX, 1, true).unwrap()).unwrap();
-            let found = block_on(f.log.offset_for_timestamp(ms(at), Offset::MAX).run()).unwrap().unwrap();
+            let found = block_on(f.log.offset_for_timestamp(ms(at), Offset::MAX).run(crate::BatchLimit::None))
+                .unwrap()
+                .unwrap();
             assert_eq!((batches[0].header().base_offset, found.offset), (offset(at), offset(at)));
         }
     }

@@ -142,7 +142,7 @@ fn a_later_log_gets_an_even_share_of_the_cache_budget() {
 }
 
 fn at(f: &Fixture, time: i64, below: i64) -> Option<(i64, i64)> {
-    let found = block_on(f.log.offset_for_timestamp(ms(time), offset(below)).run()).unwrap();
+    let found = block_on(f.log.offset_for_timestamp(ms(time), offset(below)).run(crate::BatchLimit::None)).unwrap();
     found.map(|TimestampFound { offset, timestamp }| (offset.get(), timestamp.get()))
 }
 
@@ -155,7 +155,7 @@ fn newest_of_all(f: &Fixture, start: i64, below: i64) -> Option<(i64, i64)> {
 }
 
 fn newest(f: &Fixture, below: i64) -> Option<(i64, i64)> {
-    let found = block_on(f.log.newest_record(offset(below)).run()).unwrap();
+    let found = block_on(f.log.newest_record(offset(below)).run(crate::BatchLimit::None)).unwrap();
     found.map(|TimestampFound { offset, timestamp }| (offset.get(), timestamp.get()))
 }
 
