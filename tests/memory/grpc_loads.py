@@ -2,6 +2,7 @@
 
 import asyncio
 import collections
+import functools
 import os
 
 import grpc
@@ -82,22 +83,31 @@ def workers_of_large_records(node, topic):
 
 def slow_workers(node, topic, value_bytes=100_000):
     fill(node, topic, 16, value_bytes, 64 * MIB)
-    workers(node, topic, topic, queues=10, count=300)
+    workers(node, topic, create_queues(node, topic, 10), count=300)
 
 
-def workers(node, name, topic, queues, count):
-    for queue in range(queues):
-        command(node, "queue", "create", f"{name}-{queue}", "--topic", topic, "--from", "beginning")
+@functools.cache
+def create_queues(node, topic, count):
+    names = [f"{topic}-{queue}" for queue in range(count)]
+    for name in names:
+        command(node, "queue", "create", name, "--topic", topic, "--from", "beginning")
+    return names
 
+
+def wide_queues(node):
+    return create_queues(node, wide_topic(node), 20)
+
+
+def workers(node, topic, queues, count):
     def work(stub, number):
-        join = records_pb2.WorkJoin(group_id=f"{name}-{number % queues}", topics=[topic], credit=20)
+        join = records_pb2.WorkJoin(group_id=queues[number % len(queues)], topics=[topic], credit=20)
         return read_slowly(stub.Work(only(records_pb2.WorkRequest(join=join))))
 
     grpc_calls(node, work, count)
 
 
-def workers_of_many_partitions(node, name):
-    workers(node, name, wide_topic(node), queues=20, count=100)
+def workers_of_many_partitions(node, _):
+    workers(node, wide_topic(node), wide_queues(node), count=100)
 
 
 def readers_of_many_partitions(node, _):

@@ -116,3 +116,15 @@ def searches_by_time(node, topic):
 
 def thousands_of_stuck_consumers(node, topic):
     stuck_consumers(node, topic, 100_000, 2000)
+
+
+def descriptions_of_many_groups(node, name):
+    """Lag monitors ask for the offsets of all groups in one request, and do not read the response."""
+    topic, connection = wide_topic(node), connect(node)
+    wait_for_coordinators(node, topic)
+    groups = [f"{name}-{number}" for number in range(100)]
+    for group in groups:
+        commit(connection, group, topic, range(WIDE_PARTITIONS))
+    asked = {"Groups": [{"GroupId": group, "Topics": None} for group in groups]}
+    send_and_stay(node, wire.request("OffsetFetch", 8, asked), 200)
+    in_parallel(lambda _: command(node, "group", "list"), 6)

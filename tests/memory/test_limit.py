@@ -25,6 +25,7 @@ LOADS = [
     kafka_loads.pipelining_producers,
     kafka_loads.searches_by_time,
     kafka_loads.waiting_consumers_of_many_partitions,
+    kafka_loads.descriptions_of_many_groups,
     grpc_loads.publishers_of_tiny_records,
     grpc_loads.slow_readers,
     grpc_loads.readers_of_large_records,
@@ -105,6 +106,8 @@ def test_each_load_fits(node):
 @pytest.mark.parametrize("limit_mib", [512, 2048])
 def test_all_loads_at_once_fit(node):
     node.has_other_loads = True
+    # One of the loads fills the coordinators, which then reject such large queues.
+    grpc_loads.wide_queues(node)
     with modest_client(node):
         in_parallel(lambda number: LOADS[number](node, LOADS[number].__name__), len(LOADS))
 

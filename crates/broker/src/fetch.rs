@@ -22,7 +22,7 @@ use highwater_types::{BrokerId, IsolationLevel, LeaderEpoch, Offset, TopicPartit
 
 use crate::access::Caller;
 use crate::records::RecordRequests;
-pub use fetch_set::FetchSet;
+pub use fetch_set::{FetchSet, UNWATCHED_WAIT_MAX};
 
 /// A fetch request, without its partitions.
 #[derive(Debug, Clone)]

@@ -26,8 +26,8 @@ use crate::layers::read_ahead::{ReadAheadLimit, count_reads};
 use crate::layers::request_memory::{CONNECTION_WINDOW_BYTES, RequestMemoryLayer, STREAM_WINDOW_BYTES};
 use crate::layers::request_time::RequestTimeLayer;
 
-/// The largest frame of a node. That of a client is its connection's allowance. A batch that arrives within one frame is
-/// not copied.
+/// The largest frame of a node. That of a client is its connection's allowance. A batch that arrives within one frame
+/// is not copied.
 const NODE_FRAME_BYTES_MAX: usize = 1 << 20;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 

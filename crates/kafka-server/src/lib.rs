@@ -13,6 +13,7 @@
 
 mod apis;
 mod connection;
+mod descriptions;
 mod error;
 mod frame;
 mod held_heartbeats;

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use crate::apis::fetch::session::FetchSessions;
 use crate::apis::share::ShareSessions;
 use crate::connection;
+use crate::descriptions::Descriptions;
 use crate::metrics::KafkaMetrics;
 
 /// The connections of one listener that speak Kafka's protocol.
@@ -38,6 +39,7 @@ pub(crate) struct KafkaListener {
     pub share_sessions: Arc<ShareSessions>,
     /// The turns in which large Metadata responses are built. All listeners share them.
     pub metadata_turns: Arc<Semaphore>,
+    pub descriptions: Arc<Descriptions>,
     /// The metrics of this broker. All listeners share them.
     pub metrics: Arc<KafkaMetrics>,
     /// Limits the log lines about clients of this listener.
@@ -66,6 +68,7 @@ pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'sta
         let fetch_sessions = Arc::new(FetchSessions::new(api.config.limits.fetch_partitions_max, reported_count));
         let share_sessions = Arc::default();
         let workers = tokio::runtime::Handle::current().metrics().num_workers();
+        let descriptions = Arc::new(Descriptions::new(api.config.limits.unsent_bytes_max / 2));
         let metadata_turns = Arc::new(Semaphore::new(workers.div_ceil(2)));
         let metrics = Arc::new(KafkaMetrics::new(listeners.iter().map(|listener| listener.name.as_str())));
         let scraped = Arc::clone(&metrics);
@@ -80,6 +83,7 @@ pub fn serve(api: BrokerApi, listeners: Vec<KafkaConnections>) -> BoxFuture<'sta
                 config: api.config.kafka.clone(),
                 fetch_sessions: Arc::clone(&fetch_sessions),
                 share_sessions: Arc::clone(&share_sessions),
+                descriptions: Arc::clone(&descriptions),
                 metadata_turns: Arc::clone(&metadata_turns),
                 metrics: Arc::clone(&metrics),
                 client_warnings: LogLimiter::default(),

@@ -20,6 +20,8 @@ pub enum HttpError {
     Connection(#[from] hyper::Error),
     #[error("the server responds with the status {0}")]
     Status(StatusCode),
+    #[error("the server redirects to {0:?}")]
+    Redirect(String),
     #[error("the response has more than {0} bytes")]
     TooLarge(usize),
 }
@@ -28,6 +30,10 @@ pub enum HttpError {
 /// and the headers. The caller sets the timeout.
 pub async fn http_get(connection: BoxedIo, request: request::Builder, bytes_max: usize) -> Result<Vec<u8>, HttpError> {
     let response = send(connection, request.body(String::new())?).await?;
+    let location = response.headers().get(hyper::header::LOCATION).and_then(|location| location.to_str().ok());
+    if let Some(location) = location.filter(|_| response.status().is_redirection()) {
+        return Err(HttpError::Redirect(location.to_owned()));
+    }
     if response.status() != StatusCode::OK {
         return Err(HttpError::Status(response.status()));
     }

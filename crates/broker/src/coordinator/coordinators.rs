@@ -86,6 +86,8 @@ pub struct Coordinators {
     pub(super) backlogs: Mutex<Backlogs>,
     /// `limits.lag_bytes_max`.
     pub(super) lag_bytes_max: usize,
+    /// Held while the lags of all groups are described.
+    pub(super) all_lags_turn: tokio::sync::Mutex<()>,
     pub(super) stored_records: StoredRecords,
 }
 
@@ -164,6 +166,7 @@ impl Coordinators {
             groups_partitions: settings.offsets_topic_partitions,
             stored_records: StoredRecords::new(broker.limits.share_state_bytes_max),
             lag_bytes_max: broker.limits.lag_bytes_max,
+            all_lags_turn: tokio::sync::Mutex::default(),
             backlogs: Mutex::new(Backlogs::new(Duration::from_millis(settings.progress_time_max_ms))),
         })
     }

@@ -22,7 +22,8 @@ use highwater_proto::v1::data_client::DataClient;
 use highwater_proto::v1::list_offsets_partition::At;
 use highwater_proto::{topic_id_bytes, v1};
 use highwater_types::{
-    BrokerId, GroupId, HostPort, MemberChange, MemberId, MemberStatus, Offset, PartitionId, TopicPartition,
+    BrokerId, ErrorCode, GroupId, HostPort, MemberChange, MemberId, MemberStatus, Offset, PartitionId, RequestError,
+    TopicPartition,
 };
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -110,21 +111,37 @@ impl Coordinators {
 
     /// Returns what `describe` makes of the lag of each group that this broker coordinates. Only the lags of a few
     /// coordinators are in memory at a time. Leaves out the groups whose coordinator does not respond in time.
-    pub(crate) async fn describe_all_lags<T>(&self, describe: impl Fn(GroupLag) -> Option<T>) -> Vec<T> {
+    /// Fails if the result would take more memory than the samples may.
+    pub(crate) async fn describe_all_lags<T>(
+        &self,
+        describe: impl Fn(GroupLag) -> Option<T>,
+    ) -> Result<Vec<T>, RequestError> {
+        /// The memory of one group or partition in the result.
+        const DESCRIBED_BYTES: usize = 256;
+        let _turn = self.all_lags_turn.lock().await;
+        let (mut weight, weight_max) = (0, self.lag_bytes_max / DESCRIBED_BYTES);
         let ask = |partition| timeout(RESPONSE_TIMEOUT, self.groups.call(partition, Request::DescribeProgress(None)));
         let mut described = Vec::new();
         let mut found = Vec::new();
         let mut partitions = self.groups.loaded_partitions().into_iter().peekable();
         while let Some(partition) = partitions.next() {
             if let Ok(Ok(Response::Progress(groups))) = ask(partition).await {
+                weight += weight_of(&groups);
                 found.extend(groups);
+            }
+            if weight > weight_max {
+                let message = format!(
+                    "this broker's groups have more than {weight_max} partitions, which exceeds its memory budget \
+                     `lag`; ask for one group at a time, or give the brokers more memory"
+                );
+                return Err(RequestError::new(ErrorCode::PolicyViolation, message));
             }
             if partitions.peek().is_none() || weight_of(&found) * SAMPLE_BYTES >= self.lag_bytes_max / 4 {
                 let groups = self.add_log_ends(std::mem::take(&mut found)).await;
                 described.extend(groups.into_iter().filter_map(&describe));
             }
         }
-        described
+        Ok(described)
     }
 
     /// Returns the lag of the groups that fit into `limits.lag_bytes_max`, and watches them. Groups without members get

@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use highwater_replica::Partitions;
 use highwater_replica::partition::{
@@ -26,6 +27,11 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::FetchedPartition;
 use crate::records::RecordRequests;
+
+/// The longest delay of a response without records, if its request [may not wait](RecordRequests::may_wait).
+pub const UNWATCHED_WAIT_MAX: Duration = Duration::from_millis(500);
+/// A request for so many partitions can always wait. They take a part of the memory of its connection.
+const ALWAYS_WATCHED_MAX: usize = 32;
 
 /// See the module. It holds no records, and keeps no replica open.
 pub struct FetchSet {
@@ -294,7 +300,17 @@ impl RecordRequests {
     /// Returns whether a connection or stream may keep `set` for its next request. Otherwise the broker keeps too many
     /// partitions already, and that request begins with an empty set.
     pub fn may_keep(&self, set: &mut FetchSet) -> bool {
-        let count = set.entries.len();
+        self.reserve_for(set, set.entries.len())
+    }
+
+    /// Returns whether a request for `count` partitions may wait for records with them in `set`. Otherwise the broker
+    /// keeps too many partitions already. The request then looks at each once, and frees its set. If it has found
+    /// nothing, its response is delayed by up to [`UNWATCHED_WAIT_MAX`], so that its client does not spin.
+    pub fn may_wait(&self, set: &mut FetchSet, count: usize) -> bool {
+        count <= ALWAYS_WATCHED_MAX || self.reserve_for(set, count)
+    }
+
+    fn reserve_for(&self, set: &mut FetchSet, count: usize) -> bool {
         if set.share.as_ref().is_none_or(|share| !(count..=2 * count).contains(&share.num_permits())) {
             set.share = None;
             let count = u32::try_from(count).unwrap_or(u32::MAX);

@@ -566,7 +566,7 @@ impl CoordinatorRequests {
             lag.partitions.retain(|tp, _| permissions.allows(tp.topic));
             self.may_see_group(caller, lag.group.as_str()).then(|| encode(lag))
         };
-        let Some(group) = group else { return Ok(self.coordinators.describe_all_lags(describe).await) };
+        let Some(group) = group else { return self.coordinators.describe_all_lags(describe).await };
         self.access().check_group(caller, Operation::Describe, group.as_str())?;
         let lag = self.coordinators.lag_of(group).await.map_err(|error| self.group_error(error))?;
         Ok(lag.into_iter().filter_map(describe).collect())

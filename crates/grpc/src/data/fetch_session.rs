@@ -17,7 +17,9 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use highwater_broker::Api;
 use highwater_broker::access::Caller;
 use highwater_broker::clients::ClientConnection;
-use highwater_broker::fetch::{Attempt, FetchReply, FetchRequest, FetchSet, FetchedPartition, Reader};
+use highwater_broker::fetch::{
+    Attempt, FetchReply, FetchRequest, FetchSet, FetchedPartition, Reader, UNWATCHED_WAIT_MAX,
+};
 use highwater_broker::requests::Deadlines;
 use highwater_proto::vectored::VectoredMessage;
 use highwater_proto::{Inbound, PartitionKey, topic_id_bytes, v1};
@@ -201,7 +203,7 @@ impl FetchSession {
         };
         let token = self.next_token;
         self.next_token += 1;
-        let (request, partitions) = match decode(token, &self.caller, request, &self.data, self.spread) {
+        let (mut request, partitions) = match decode(token, &self.caller, request, &self.data, self.spread) {
             Ok(decoded) => decoded,
             Err(error) => {
                 self.data.metrics.rejected(Api::Fetch, error.error_code());
@@ -209,8 +211,12 @@ impl FetchSession {
             }
         };
         let mut set = self.last_set.take().unwrap_or_else(|| FetchSet::new(self.ready_sender.clone()));
+        let count = partitions.len();
         set.replace(partitions);
         set.begin_request(token);
+        // Without a set, the request could not count the records that it has found.
+        let may_wait = self.data.records.may_wait(&mut set, count);
+        request.min_bytes = request.min_bytes.min(if may_wait { usize::MAX } else { 1 });
         if request.max_wait.is_zero() {
             let attempt = self.data.records.fetch_active(&request, &mut set);
             return self.respond(received, request, set, attempt);
@@ -218,7 +224,11 @@ impl FetchSession {
         if let Some(attempt) = self.data.records.poll(&request, &mut set) {
             return self.respond(received, request, set, attempt);
         }
-        let deadline = Instant::now() + request.max_wait;
+        let mut deadline = Instant::now() + request.max_wait;
+        if !may_wait {
+            set = FetchSet::new(self.ready_sender.clone());
+            deadline = deadline.min(Instant::now() + UNWATCHED_WAIT_MAX);
+        }
         self.deadlines.add(deadline, token);
         self.open.insert(token, OpenFetch { received, request, deadline, set });
         None

@@ -42,6 +42,8 @@ use crate::layers::waiting_request::WaitingRequest;
 /// HTTP/2 flow control: the bytes that a peer may send ahead on one stream, and on one connection.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// A decoder allocates a message as soon as it knows its length. So this much of that length is charged at once.
+const STATED_BYTES_MAX: usize = 1 << 20;
 /// The number of streams of a connection that may wait for the budget. Their unread bytes leave room for one more
 /// stream in the connection's HTTP/2 window.
 const WAITING_STREAMS_MAX: usize = (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES) as usize - 1;
@@ -103,7 +105,7 @@ fn charge_request(
 }
 
 /// Tracks the boundaries between the gRPC messages of a stream.
-#[derive(Default)]
+#[derive(Default, Clone, Copy)]
 struct MessageBounds {
     prefix: [u8; PREFIX_BYTES],
     /// The bytes of the current message that have arrived, including those of its prefix.
@@ -111,6 +113,15 @@ struct MessageBounds {
 }
 
 impl MessageBounds {
+    /// Returns the bytes that the stream must be charged for before its decoder gets `piece`.
+    fn bytes_needed_with(mut self, piece: &[u8]) -> usize {
+        let arrived = self.arrived + piece.len();
+        self.advance(piece);
+        let [_, length @ ..] = self.prefix;
+        let stated = if self.arrived < PREFIX_BYTES { 0 } else { PREFIX_BYTES + u32::from_be_bytes(length) as usize };
+        arrived.max(stated.min(STATED_BYTES_MAX))
+    }
+
     /// Notes the next bytes of the stream. Returns the number of messages that end in them.
     fn advance(&mut self, mut bytes: &[u8]) -> u64 {
         let mut ended = 0;
@@ -165,10 +176,10 @@ impl StreamCharge {
     fn poll_grow(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<Result<(), Status>> {
         let counts = &self.memory.requests;
         if self.share.is_none() {
-            let more = bytes - self.allowance_bytes;
+            let more = bytes.saturating_sub(self.allowance_bytes);
             let add = |used: usize| Some(used + more).filter(|sum| *sum <= self.memory.allowance_bytes());
             if more == 0 || counts.bytes_without_budget.try_update(Relaxed, Relaxed, add).is_ok() {
-                self.allowance_bytes = bytes;
+                self.allowance_bytes += more;
                 return Poll::Ready(Ok(()));
             }
             counts.streams_in_budget.fetch_add(1, Relaxed);
@@ -297,7 +308,7 @@ impl http_body::Body for ChargedBody {
             this.charge.release();
         }
         loop {
-            let bytes = this.bounds.arrived + this.next_piece.as_ref().map_or(0, Bytes::len);
+            let bytes = this.bounds.bytes_needed_with(this.next_piece.as_deref().unwrap_or_default());
             ready!(this.charge.poll_grow(cx, bytes))?;
             if let Some(piece) = this.next_piece.take() {
                 let messages = this.bounds.advance(&piece);

@@ -72,6 +72,10 @@ impl Handler for DescribeAcls {
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(error_code);
 
+    fn described_items(_: &Self::Request) -> usize {
+        usize::MAX
+    }
+
     async fn handle(call: &Call, request: DescribeAclsRequest) -> Result<DescribeAclsResponse, CloseConnection> {
         let filter = FilterFields {
             resource_type: request.resource_type_filter,

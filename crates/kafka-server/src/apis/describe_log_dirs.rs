@@ -26,6 +26,10 @@ impl Handler for DescribeLogDirs {
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(error_code, results[error_code]);
 
+    fn described_items(_: &Self::Request) -> usize {
+        usize::MAX
+    }
+
     async fn handle(call: &Call, request: DescribeLogDirsRequest) -> Result<DescribeLogDirsResponse, CloseConnection> {
         let api = &call.listener.api;
         let me = api.config.settings.id;

@@ -64,6 +64,7 @@ pub(crate) use api_versions::unsupported_api_versions;
 use groups::{classic, consumer, describe, offsets};
 use transactions::{end, join, markers};
 
+use crate::descriptions::FEW_ITEMS_MAX;
 use crate::frame::{BudgetShare, Frame, RequestHeader};
 use crate::held_heartbeats::HeldHeartbeats;
 use crate::known_errors::{self, KnownErrors};
@@ -369,6 +370,12 @@ pub(crate) trait Handler {
         None
     }
 
+    /// Returns the number of groups, topics and the like whose state the response has; `usize::MAX` for all of a kind.
+    /// Many of them wait for [their turn](crate::descriptions).
+    fn described_items(_: &Self::Request) -> usize {
+        0
+    }
+
     fn handle(
         call: &Call,
         request: Self::Request,
@@ -478,6 +485,9 @@ fn handle<H: Handler>(call: Call, body: Bytes) -> BoxFuture<'static, Result<Resp
         if H::KEY != ApiKey::ApiVersions {
             call.wait_for_metadata().await?;
         }
+        let descriptions = &call.listener.descriptions;
+        let describes_many = H::described_items(&request) > FEW_ITEMS_MAX;
+        let _turn = if describes_many { Some(descriptions.turn(&call.client.memory).await) } else { None };
         let (response, spent) = measure_time(H::handle(&call, request)).await;
         let mut response = response?;
         if let Some(told_ms) = H::throttle_time_ms(&mut response) {
@@ -487,6 +497,7 @@ fn handle<H: Handler>(call: Call, body: Bytes) -> BoxFuture<'static, Result<Resp
         call.listener.metrics.count_errors(H::KEY, H::error_codes(&mut response));
         let header = call.reply_header();
         let header = ReplyHeader { is_flexible: header.is_flexible && H::FLEXIBLE_REPLY_HEADER, ..header };
-        Ok(vec![reply::encode_frame(header, &response, call.version)?])
+        let frame = reply::encode_frame(header, &response, call.version)?;
+        Ok(vec![if describes_many { descriptions.count(frame) } else { frame }])
     })
 }

@@ -39,6 +39,10 @@ impl Handler for DescribeClientQuotas {
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(error_code);
 
+    fn described_items(_: &Self::Request) -> usize {
+        usize::MAX
+    }
+
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let quotas = call.listener.api.admin.describe_quotas(&call.caller()).await.map_err(ItemError::from);
         let found = quotas.and_then(|quotas| {

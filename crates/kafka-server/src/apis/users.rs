@@ -29,6 +29,10 @@ impl Handler for DescribeUserScramCredentials {
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(error_code, results[error_code]);
 
+    fn described_items(_: &Self::Request) -> usize {
+        usize::MAX
+    }
+
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let users = call.listener.api.admin.describe_users(&call.caller()).await.map_err(ItemError::from);
         let (code, message) = code_and_message(&users);

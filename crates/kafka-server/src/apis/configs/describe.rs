@@ -32,6 +32,10 @@ impl Handler for DescribeConfigs {
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(results[error_code]);
 
+    fn described_items(request: &Self::Request) -> usize {
+        request.resources.len()
+    }
+
     async fn handle(call: &Call, request: DescribeConfigsRequest) -> Result<DescribeConfigsResponse, CloseConnection> {
         let include_synonyms = request.include_synonyms;
         let include_documentation = request.include_documentation;

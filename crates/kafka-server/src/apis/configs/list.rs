@@ -32,6 +32,10 @@ impl Handler for ListConfigResources {
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(error_code);
 
+    fn described_items(_: &Self::Request) -> usize {
+        usize::MAX
+    }
+
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let types = if call.version == 0 { &[CLIENT_METRICS][..] } else { &request.resource_types };
         let authorized = call.access().check_cluster(&call.caller(), Operation::DescribeConfigs);

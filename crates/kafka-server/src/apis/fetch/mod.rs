@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use highwater_broker::Api as MeasuredApi;
-use highwater_broker::fetch::{FetchRequest as Fetch, Fetched, FetchedPartition, Reader};
+use highwater_broker::fetch::{FetchRequest as Fetch, Fetched, FetchedPartition, Reader, UNWATCHED_WAIT_MAX};
 use highwater_broker::quotas::{MeteredClient, measure_time};
 use highwater_replica::partition::PartitionError;
 use highwater_security::QuotaKey;
@@ -129,7 +129,15 @@ pub(super) fn run(call: Call, body: Bytes) -> BoxFuture<'static, Result<Response
         let sessions = &call.listener.fetch_sessions;
         match sessions.open(&call, &request, &listed) {
             Err(error) => encode::error_response(&call, error, &listed),
-            Ok(FetchContext::Full { session_id }) => fetch.respond_in_full(session_id, &listed).await,
+            Ok(FetchContext::Full { session_id }) => {
+                let (response, delay) = fetch.respond_in_full(session_id, &listed).await;
+                drop(listed);
+                drop(request);
+                if !delay.is_zero() {
+                    call.listener.api.stopping.run_until_cancelled(tokio::time::sleep(delay)).await;
+                }
+                response
+            }
             Ok(FetchContext::Incremental(mut session)) => {
                 let response = if wait.is_zero() {
                     fetch.respond_incrementally(&mut session).await
@@ -154,10 +162,21 @@ struct FetchCall<'a> {
 }
 
 impl FetchCall<'_> {
-    /// Responds with all listed partitions. They begin the session with this id, unless it is 0.
-    async fn respond_in_full(&self, session_id: i32, listed: &Listed<'_>) -> Result<ResponseBytes, CloseConnection> {
+    /// Responds with all listed partitions. They begin the session with this id, unless it is 0. Also
+    /// returns the time for which the response is to be delayed.
+    async fn respond_in_full(
+        &self,
+        session_id: i32,
+        listed: &Listed<'_>,
+    ) -> (Result<ResponseBytes, CloseConnection>, Duration) {
         let Call { listener, client, .. } = self.call;
         let mut reader = client.fetch_reader.lock().take().unwrap_or_default();
+        let mut request = self.to_broker_request(0);
+        let (mut delay, mut _turn) = (Duration::ZERO, None);
+        if session_id == 0 && !listener.api.records.may_wait(&mut reader.set, listed.count) {
+            delay = std::mem::take(&mut request.max_wait).min(UNWATCHED_WAIT_MAX);
+            _turn = Some(listener.fetch_sessions.unwatched_turns.acquire().await);
+        }
         let mut found = Vec::new();
         let (partitions, spent) = measure_time(async {
             let image = listener.api.image();
@@ -165,7 +184,10 @@ impl FetchCall<'_> {
             drop(image);
             let has_errors = listed.fill(&mut reader.set, &found, self.isolation);
             // The client rotates the partitions itself (KIP-74).
-            let fetched = self.read(&mut reader, 0, has_errors).await;
+            let fetched = self.read(&mut reader, request, has_errors).await;
+            if fetched.iter().any(|partition| partition.result.as_ref().is_ok_and(|read| !read.records.is_empty())) {
+                delay = Duration::ZERO;
+            }
             listed.respond(&found, reader.set.with_idle(fetched))
         })
         .await;
@@ -175,7 +197,7 @@ impl FetchCall<'_> {
         } else if listener.api.records.may_keep(&mut reader.set) {
             *client.fetch_reader.lock() = Some(reader);
         }
-        self.finish(session_id, partitions, spent)
+        (self.finish(session_id, partitions, spent), delay)
     }
 
     /// Responds with the partitions of a session that have something new.
@@ -184,7 +206,7 @@ impl FetchCall<'_> {
         let (fetched, spent) = measure_time(async {
             let image = self.call.listener.api.image();
             let has_errors = partitions.find_topics(self.isolation, move |topic| topic.find(self.call, &image));
-            self.read(&mut partitions.reader, *rotation, has_errors).await
+            self.read(&mut partitions.reader, self.to_broker_request(*rotation), has_errors).await
         })
         .await;
         self.finish(*id, partitions.respond(fetched), spent)
@@ -192,10 +214,9 @@ impl FetchCall<'_> {
 
     /// Reads the partitions that are not idle, and counts what is sent. With `has_errors`, further partitions of the
     /// request were not found, so it does not wait for records.
-    async fn read(&self, reader: &mut SetReader, token: u64, has_errors: bool) -> Vec<FetchedPartition> {
+    async fn read(&self, reader: &mut SetReader, mut request: Fetch, has_errors: bool) -> Vec<FetchedPartition> {
         let call = self.call;
         let api = &self.call.listener.api;
-        let mut request = self.to_broker_request(token);
         if has_errors {
             let delay = std::mem::take(&mut request.max_wait).min(ALL_REJECTED_DELAY);
             if reader.set.is_empty() {

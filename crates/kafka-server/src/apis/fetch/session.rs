@@ -27,6 +27,7 @@ use std::time::Duration;
 use highwater_security::Principal;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::FetchRequest;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::TOPIC_IDS_SINCE;
@@ -36,6 +37,7 @@ use crate::apis::Call;
 
 /// The largest number of sessions.
 const SESSIONS_MAX: usize = 1_000;
+const UNWATCHED_MAX: usize = 8;
 /// A session that was used within this time is not replaced by a new one.
 const UNUSED_MIN: Duration = Duration::from_secs(120);
 /// The session epoch of a request that neither has a session nor asks for one.
@@ -84,6 +86,8 @@ pub(crate) struct FetchSessions {
     cache: Mutex<SessionCache>,
     /// A copy of [`SessionCache::partition_count`], for the broker's metrics.
     reported_count: Arc<AtomicUsize>,
+    /// Limits the requests without a session whose partitions count against no limit while they are read.
+    pub(super) unwatched_turns: Semaphore,
 }
 
 struct SessionCache {
@@ -96,7 +100,11 @@ struct SessionCache {
 
 impl FetchSessions {
     pub(crate) fn new(partition_count_max: usize, reported_count: Arc<AtomicUsize>) -> Self {
-        Self { cache: Mutex::new(SessionCache::new(partition_count_max)), reported_count }
+        Self {
+            cache: Mutex::new(SessionCache::new(partition_count_max)),
+            reported_count,
+            unwatched_turns: Semaphore::new(UNWATCHED_MAX),
+        }
     }
 
     /// Creates, continues or closes the session of `request`, as it asks for. Fails if the request lists too many

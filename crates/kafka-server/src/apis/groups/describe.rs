@@ -66,6 +66,10 @@ impl Handler for DescribeGroups {
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(groups[error_code]);
 
+    fn described_items(request: &Self::Request) -> usize {
+        request.groups.len()
+    }
+
     async fn handle(call: &Call, request: DescribeGroupsRequest) -> Result<DescribeGroupsResponse, CloseConnection> {
         let mut groups = Vec::with_capacity(request.groups.len());
         for id in distinct(request.groups, Clone::clone) {
@@ -127,6 +131,10 @@ impl Handler for ConsumerGroupDescribe {
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[texts(), int8()] };
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(groups[error_code]);
+
+    fn described_items(request: &Self::Request) -> usize {
+        request.group_ids.len()
+    }
 
     async fn handle(
         call: &Call,
@@ -200,6 +208,10 @@ impl Handler for ListGroups {
     const LAYOUT: Layout = Layout { flexible: 3, fields: &[texts().since(4), texts().since(5)] };
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(error_code);
+
+    fn described_items(_: &Self::Request) -> usize {
+        usize::MAX
+    }
 
     async fn handle(call: &Call, request: ListGroupsRequest) -> Result<ListGroupsResponse, CloseConnection> {
         let response = ListGroupsResponse::default();

@@ -314,6 +314,10 @@ impl Handler for OffsetFetch {
     };
     common_fields!(error_code, topics[partitions[error_code]], groups[error_code, topics[partitions[error_code]]]);
 
+    fn described_items(request: &Self::Request) -> usize {
+        request.groups.len()
+    }
+
     async fn handle(call: &Call, request: OffsetFetchRequest) -> Result<OffsetFetchResponse, CloseConnection> {
         let response = OffsetFetchResponse::default();
         if call.version < GROUP_LIST_SINCE {

@@ -108,6 +108,10 @@ impl Handler for ShareGroupDescribe {
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(groups[error_code]);
 
+    fn described_items(request: &Self::Request) -> usize {
+        request.group_ids.len()
+    }
+
     async fn handle(call: &Call, request: Self::Request) -> Result<Self::Response, CloseConnection> {
         let mut response = ShareGroupDescribeResponse::default();
         for id in distinct(request.group_ids, Clone::clone) {

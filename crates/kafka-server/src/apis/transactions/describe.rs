@@ -32,6 +32,10 @@ impl Handler for DescribeProducers {
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(topics[partitions[error_code]]);
 
+    fn described_items(request: &Self::Request) -> usize {
+        request.topics.iter().map(|topic| topic.partition_indexes.len()).sum()
+    }
+
     async fn handle(
         call: &Call,
         request: DescribeProducersRequest,
@@ -83,6 +87,10 @@ impl Handler for DescribeTransactions {
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(transaction_states[error_code]);
 
+    fn described_items(request: &Self::Request) -> usize {
+        request.transactional_ids.len()
+    }
+
     async fn handle(
         call: &Call,
         request: DescribeTransactionsRequest,
@@ -133,6 +141,10 @@ impl Handler for ListTransactions {
     const LAYOUT: Layout = Layout { flexible: 0, fields: &[texts(), int64s(), int64().since(1), text().since(2)] };
     const KNOWN_ERRORS: KnownErrors = KnownErrors::Any;
     common_fields!(error_code);
+
+    fn described_items(_: &Self::Request) -> usize {
+        usize::MAX
+    }
 
     async fn handle(
         call: &Call,
