@@ -15,6 +15,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("views", &["types"]),
     ("settings", &["types", "security"]),
     ("metrics", &[]),
+    ("text-file", &[]),
     ("workspace-hack", &[]),
     ("record", &["types"]),
     ("replication-core", &["types", "record"]),
@@ -133,7 +134,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("markdown", &[]),
     ("client", &["types", "views", "security", "record", "proto", "env", "limits", "tls"]),
     ("gateway", &["types", "security", "settings", "record", "proto", "env", "limits", "client", "record-tools"]),
-    ("schema", &["types", "env", "tls", "transport"]),
+    ("schema", &["types", "env", "text-file", "tls", "transport"]),
     ("record-tools", &["types", "client", "schema"]),
     ("loadgen", &["client"]),
     (
@@ -161,6 +162,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "server",
         &[
             "types",
+            "text-file",
             "settings",
             "metrics",
             "metadata",
@@ -185,6 +187,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "text-file",
             "transport",
             "types",
             "settings",

@@ -3,28 +3,41 @@
 use std::time::Duration;
 
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use time::format_description::well_known::{Iso8601, Rfc3339};
 
 use crate::TimestampMs;
 use crate::units::format_duration;
 
 const DAY_MS: i64 = 86_400_000;
 
-/// Parses a time: milliseconds since 1970, or text such as `2026-01-31T12:00:00Z`, which may have up to three digits of
-/// a second's fraction.
+/// Parses a time: milliseconds since 1970, or text that [`parse_ns`] reads. It is rounded down to a millisecond.
 pub fn parse(text: &str) -> Result<i64, String> {
     if let Ok(number) = text.parse::<i64>() {
         return Ok(number);
     }
-    parse_utc(text)
-        .ok_or_else(|| format!("{text:?} is not a time; write milliseconds since 1970, or as in 2026-01-31T12:00:00Z"))
+    parse_ns(text).map(|ns| ns.div_euclid(1_000_000) as i64).ok_or_else(|| {
+        if lacks_time_zone(text) {
+            return format!("{text:?} has no time zone; add Z for UTC, or an offset such as +02:00");
+        }
+        format!("{text:?} is not a time; write milliseconds since 1970, a date, or as in 2026-01-31T12:00:00Z")
+    })
 }
 
-fn parse_utc(text: &str) -> Option<i64> {
-    // RFC 3339 also allows other time zones and separators, and fractions that milliseconds can't hold.
-    let (_, of_day) = text.strip_suffix('Z')?.split_once('T')?;
-    let at = OffsetDateTime::parse(text, &Rfc3339).ok().filter(|_| of_day.len() <= "12:00:00.000".len())?;
-    Some(at.unix_timestamp() * 1000 + i64::from(at.millisecond()))
+/// Returns the nanoseconds since 1970 of a time of ISO 8601 with its zone, such as `2026-01-31T14:00:00+02:00`. A space
+/// can take the place of `T`. A date alone means its beginning in UTC.
+pub fn parse_ns(text: &str) -> Option<i128> {
+    let parse =
+        |text: &str| OffsetDateTime::parse(text, &Rfc3339).or_else(|_| OffsetDateTime::parse(text, &Iso8601::PARSING));
+    let at = parse(text).or_else(|_| match text.split_once(' ') {
+        Some((date, of_day)) => parse(&format!("{date}T{}", of_day.replace(" UTC", "Z").replace(' ', ""))),
+        None => parse(&format!("{text} 00:00:00Z")),
+    });
+    at.ok().map(OffsetDateTime::unix_timestamp_nanos)
+}
+
+/// Returns whether `text` would be a time if it had a time zone.
+pub fn lacks_time_zone(text: &str) -> bool {
+    parse_ns(&format!("{text}Z")).is_some()
 }
 
 /// Returns the date and the time of day, to the second. Returns `None` outside of the years 1 to 9999.
@@ -74,10 +87,21 @@ mod tests {
         }
         assert_eq!(parse("2013-01-01T10:00:00Z"), Ok(1_357_034_400_000));
         assert_eq!(parse("1357034400000"), Ok(1_357_034_400_000));
-        for bad in ["2013-02-29T00:00:00Z", "2013-13-01T00:00:00Z", "2013-01-01", "2013-01-01T24:00:00Z", "x"] {
+        for bad in ["2013-02-29T00:00:00Z", "2013-13-01T00:00:00Z", "01/02/2013", "2013-01-01T24:00:00Z", "x"] {
             assert!(parse(bad).is_err(), "{bad}");
         }
-        assert!(parse("2013-01-01T10:00:00.0001Z").is_err());
+        for text in [
+            "2013-01-01T12:00:00+02:00",
+            "2013-01-01T10:00:00.000999Z",
+            "2013-01-01 12:00:00+02",
+            "2013-01-01 05:00:00 -0500",
+            "2013-01-01 10:00:00 UTC",
+            "2013-01-01T10:00Z",
+        ] {
+            assert_eq!(parse(text), Ok(1_357_034_400_000), "{text}");
+        }
+        assert_eq!(parse("1970-01-02"), Ok(DAY_MS));
+        assert!(parse("2013-01-01 10:00:00").unwrap_err().contains("no time zone"));
         let largest = i64::MAX;
         for bad in [format!("{largest}-01-01T00:00:00Z"), format!("2013-01-01T{largest}:00:00Z")] {
             assert!(parse(&bad).is_err(), "{bad}");
