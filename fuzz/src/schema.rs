@@ -87,7 +87,7 @@ impl Codec {
             by_subject: json!({ "schemaType": kind, "schema": common }).to_string(),
         };
         let registry = Some(RegistryConfig { url: "http://registry".parse()?, credentials_file: None, ca: None });
-        let sources = SchemaSources { registry, proto_paths: Vec::new() };
+        let sources = SchemaSources { registry, ..SchemaSources::default() };
         let schemas = Schemas::load(sources, Arc::new(net), VALUE_BYTES_MAX)?;
         let encoder = block_on(schemas.encoder("id:1"))?;
         Ok(Self { schemas, encoder })
@@ -164,7 +164,8 @@ pub(crate) fn avro_schema_samples() -> Vec<Vec<u8>> {
 pub(crate) fn protobuf_schema_samples() -> Vec<Vec<u8>> {
     let root =
         r#"import "common"; message A { optional B b = 1 [default = X]; map<int32, A> c = 2; reserved 3 to 5; }"#;
-    let proto2 = r#"message A { optional group G = 1 { required bytes b = 1 [default = "\x01é"]; } extensions 9 to max; }
+    let proto2 = r#"message A { optional group G = 1 { required bytes b = 1 [default = "\x01é"]; }
+        extensions 9 to max; }
         extend A { repeated float f = 9 [packed = true, (custom) = { a: 1.5 }]; } /* é */"#;
     vec![PROTOBUF_SCHEMA.into(), format!("{root}\0enum B {{ X = -1; }}").into(), proto2.into()]
 }

@@ -1,10 +1,11 @@
 //! The ways in which a user can ask for a key or a value to be read.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::str::FromStr;
 
 /// The possible formats, for messages.
-pub const DATA_FORMATS: &str = "auto, raw, number, protobuf, or protobuf:MESSAGE";
+pub const DATA_FORMATS: &str = "auto, raw, number, protobuf, protobuf:MESSAGE, or avro:FILE";
 
 /// The way in which the bytes of a key or a value are read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,17 +21,20 @@ pub enum DataFormat {
     Protobuf,
     /// Decodes the bytes as the Protobuf message with this full name, from `.proto` files.
     ProtobufMessage(String),
+    /// Decodes the bytes as Avro without a schema id, with the schema in this file.
+    AvroFile(PathBuf),
 }
 
 impl FromStr for DataFormat {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        match (text, text.strip_prefix("protobuf:")) {
+        match (text, text.split_once(':').filter(|(_, name)| !name.is_empty())) {
             ("auto", _) => Ok(Self::Auto),
             ("raw", _) => Ok(Self::Raw),
             ("number", _) => Ok(Self::Number),
             ("protobuf", _) => Ok(Self::Protobuf),
-            (_, Some(message)) if !message.is_empty() => Ok(Self::ProtobufMessage(message.to_owned())),
+            (_, Some(("protobuf", message))) => Ok(Self::ProtobufMessage(message.to_owned())),
+            (_, Some(("avro", file))) => Ok(Self::AvroFile(file.into())),
             _ => Err(format!("must be {DATA_FORMATS}")),
         }
     }
@@ -44,6 +48,7 @@ impl fmt::Display for DataFormat {
             Self::Number => f.write_str("number"),
             Self::Protobuf => f.write_str("protobuf"),
             Self::ProtobufMessage(message) => write!(f, "protobuf:{message}"),
+            Self::AvroFile(file) => write!(f, "avro:{}", file.display()),
         }
     }
 }

@@ -12,6 +12,7 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod avro;
+mod encoder;
 mod format;
 mod json_text;
 mod protobuf;
@@ -20,6 +21,7 @@ mod schemas;
 #[cfg(test)]
 mod tests;
 
+pub use encoder::{Encoder, Typing};
 pub use format::{DATA_FORMATS, DataFormat};
 pub use registry::{RegistryConfig, RegistryUrl};
-pub use schemas::{Decoding, Encoder, SchemaSources, Schemas};
+pub use schemas::{Decoding, SchemaSources, Schemas};

@@ -256,9 +256,9 @@ impl Registry {
             .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
             .header(ACCEPT, "application/vnd.schemaregistry.v1+json, application/json");
         if let Some(file) = &self.config.credentials_file {
-            let text = tokio::fs::read_to_string(file).await;
-            let text = text.map_err(|error| self.failed(format!("can't read {}: {error}", file.display())))?;
-            let credentials = STANDARD.encode(text.lines().next().unwrap_or_default());
+            let line = tokio::fs::read(file).await.and_then(|bytes| highwater_text_file::first_line(&bytes[..]));
+            let line = line.map_err(|error| self.failed(format!("can't read {}: {error}", file.display())))?;
+            let credentials = STANDARD.encode(line);
             request = request.header(AUTHORIZATION, format!("Basic {credentials}"));
         }
         let connection = self.net.connect(&server.host, server.port).await.map_err(|error| self.failed(error))?;

@@ -1,19 +1,21 @@
 //! Chooses the schema for a key or a value, and converts it.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use highwater_env::Net;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use serde::de::IgnoredAny;
 use tokio::sync::Semaphore;
 
+use crate::avro::AvroSchema;
+use crate::encoder::{Encoder, EncoderKind};
 use crate::registry::{Registry, RegistryConfig, Schema};
 use crate::{DataFormat, protobuf};
 
 /// The first byte of a key or a value that has a schema id. No Protobuf message and no text begins with it.
-const MAGIC_BYTE: u8 = 0;
+pub(crate) const MAGIC_BYTE: u8 = 0;
 /// The length of that byte and the schema id.
 const HEADER_BYTES: usize = 5;
 /// JSON has the names of the fields, so it may be this many times as long as the limit for the encoded bytes.
@@ -31,12 +33,15 @@ pub struct SchemaSources {
     pub registry: Option<RegistryConfig>,
     /// `.proto` files, and directories with such files.
     pub proto_paths: Vec<PathBuf>,
+    /// Files with an Avro schema. No other file is read, whatever a format names.
+    pub avro_files: Vec<PathBuf>,
 }
 
 /// The schemas of a process.
 pub struct Schemas {
     registry: Option<Registry>,
     proto_files: DescriptorPool,
+    avro_files: BTreeMap<PathBuf, Arc<AvroSchema>>,
     /// Longer keys and values are not decoded. A decoded message can take a hundred times the memory of its bytes.
     bytes_max: usize,
     long_decodings: Arc<Semaphore>,
@@ -87,7 +92,15 @@ impl Schemas {
     /// Compiles the `.proto` files, so call it where a thread may block. The registry is not asked yet. `net` has no
     /// TLS of its own. Keys and values of more than `bytes_max` bytes will not be decoded.
     pub fn load(sources: SchemaSources, net: Arc<dyn Net>, bytes_max: usize) -> Result<Self, String> {
+        let read_avro = |path: PathBuf| {
+            let text = highwater_text_file::read(&path).map_err(|error| error.to_string());
+            match text.and_then(|text| AvroSchema::parse(&text, std::iter::empty())) {
+                Ok(schema) => Ok((path, Arc::new(schema))),
+                Err(why) => Err(format!("can't read the Avro schema in {}: {why}", path.display())),
+            }
+        };
         Ok(Self {
+            avro_files: sources.avro_files.into_iter().map(read_avro).collect::<Result<_, _>>()?,
             registry: sources.registry.map(|config| Registry::new(config, net)).transpose()?,
             proto_files: protobuf::compile_files(&sources.proto_paths)?,
             bytes_max,
@@ -110,17 +123,29 @@ impl Schemas {
 
     /// Fails if no record could be read in this format.
     pub fn check_format(&self, format: &DataFormat) -> Result<(), String> {
-        match format {
-            DataFormat::ProtobufMessage(name) => self.message(name).map(drop),
-            DataFormat::Auto | DataFormat::Raw | DataFormat::Number | DataFormat::Protobuf => Ok(()),
-        }
+        self.local_reader(format).map(drop)
     }
 
     fn message(&self, name: &str) -> Result<MessageDescriptor, String> {
         self.proto_files.get_message_by_name(name).ok_or_else(|| match self.message_names().join(", ") {
-            known if known.is_empty() => format!("the message {name} needs its .proto file, and none was given"),
+            known if known.is_empty() => {
+                format!("the message {name} needs its .proto file, and none was given that defines a message")
+            }
             known => format!("the .proto files have no message {name}; they have {known}"),
         })
+    }
+
+    /// Returns the schema of a format that has one, or why there is none.
+    fn local_reader(&self, format: &DataFormat) -> Result<Reader, String> {
+        match format {
+            DataFormat::ProtobufMessage(name) => self.message(name).map(Reader::Message),
+            DataFormat::AvroFile(path) => self.avro_file(path).map(Reader::Avro),
+            DataFormat::Auto | DataFormat::Raw | DataFormat::Number | DataFormat::Protobuf => Ok(Reader::Schemaless),
+        }
+    }
+
+    fn avro_file(&self, path: &Path) -> Result<Arc<AvroSchema>, String> {
+        self.avro_files.get(path).cloned().ok_or_else(|| "only the command line reads Avro files".to_owned())
     }
 
     /// Decodes a key or a value. Asks the registry if the schema is not in the cache.
@@ -133,11 +158,12 @@ impl Schemas {
                 return Decoding::Failed(format!("only keys and values of up to {} bytes are decoded", self.bytes_max));
             }
             (DataFormat::Auto, Some((id, _))) => Reader::Registered { id, schema: self.registered(id).await },
-            (DataFormat::Protobuf, _) => Reader::Schemaless,
-            (DataFormat::ProtobufMessage(name), _) => match self.message(name) {
-                Ok(message) => Reader::Message(message),
-                Err(why) => return Decoding::Failed(why),
-            },
+            (DataFormat::Protobuf | DataFormat::ProtobufMessage(_) | DataFormat::AvroFile(_), _) => {
+                match self.local_reader(format) {
+                    Ok(reader) => reader,
+                    Err(why) => return Decoding::Failed(why),
+                }
+            }
         };
         let json_bytes_max = self.bytes_max.saturating_mul(JSON_GROWTH_MAX);
         if bytes.len() <= INLINE_BYTES_MAX {
@@ -159,22 +185,27 @@ impl Schemas {
         }
     }
 
-    /// Returns the encoder for a schema, which is named in one of three ways:
+    /// Returns the encoder for a schema, which is named in one of four ways:
     /// - `orders-value`: the newest schema of this subject in the registry;
     /// - `id:7`: the schema with this id in the registry;
-    /// - `protobuf:shop.Order`: a message of the `.proto` files, which is written without a schema id.
+    /// - `protobuf:shop.Order`: a message of the `.proto` files, which is written without a schema id;
+    /// - `avro:order.avsc`: the schema in that file, which is written without a schema id.
     ///
     /// Of a Protobuf schema in the registry, the first message is used.
     pub async fn encoder(&self, name: &str) -> Result<Encoder, String> {
         if let Some(message) = name.strip_prefix("protobuf:") {
-            return Ok(Encoder(EncoderKind::Message(self.message(message)?)));
+            return Ok(Encoder::new(EncoderKind::Message(self.message(message)?)));
         }
-        let registry = self.registry.as_ref().ok_or_else(|| format!("the schema {name} needs a schema registry"))?;
+        if let Some(path) = name.strip_prefix("avro:") {
+            return Ok(Encoder::new(EncoderKind::Avro(self.avro_file(Path::new(path))?)));
+        }
+        let missing = || format!("the schema {name} needs a schema registry; for a file, write avro:{name}");
+        let registry = self.registry.as_ref().ok_or_else(missing)?;
         let (id, schema) = match name.strip_prefix("id:").and_then(|id| id.parse().ok()) {
             Some(id) => (id, registry.by_id(id).await?),
             None => registry.latest(name).await?,
         };
-        Ok(Encoder(EncoderKind::Registered { id, schema }))
+        Ok(Encoder::new(EncoderKind::Registered { id, schema }))
     }
 }
 
@@ -187,6 +218,7 @@ enum Reader {
     },
     Schemaless,
     Message(MessageDescriptor),
+    Avro(Arc<AvroSchema>),
 }
 
 impl Reader {
@@ -210,6 +242,7 @@ impl Reader {
                 };
                 Decoding::of(format!("{kind} with schema {id}"), json)
             }
+            Self::Avro(schema) => Decoding::of("Avro".to_owned(), schema.decode(bytes, json_bytes_max)),
             Self::Schemaless => {
                 let json = skip_header(bytes).and_then(|bytes| protobuf::decode_schemaless(bytes, json_bytes_max));
                 Decoding::of("Protobuf".to_owned(), json)
@@ -219,39 +252,6 @@ impl Reader {
                 Decoding::of(encoding, skip_header(bytes).and_then(|it| protobuf::decode(message, it, json_bytes_max)))
             }
         }
-    }
-}
-
-/// Encodes JSON with one schema.
-pub struct Encoder(EncoderKind);
-
-enum EncoderKind {
-    Registered { id: u32, schema: Arc<Schema> },
-    Message(MessageDescriptor),
-}
-
-impl Encoder {
-    /// Encodes a JSON text. For a JSON Schema, it checks only that the text is JSON.
-    pub fn encode(&self, json: &[u8]) -> Result<Bytes, String> {
-        let mut out = Vec::new();
-        match &self.0 {
-            EncoderKind::Message(message) => protobuf::encode(message.clone(), json, &mut out)
-                .map_err(|why| format!("it does not fit the message {}: {why}", message.full_name()))?,
-            EncoderKind::Registered { id, schema } => {
-                out.push(MAGIC_BYTE);
-                out.extend(id.to_be_bytes());
-                let encoded = match &**schema {
-                    Schema::Avro(schema) => schema.encode(json, &mut out),
-                    Schema::Protobuf(file) => {
-                        out.push(protobuf::FIRST_MESSAGE);
-                        protobuf::find_message(file, &[0]).and_then(|first| protobuf::encode(first, json, &mut out))
-                    }
-                    Schema::Json => json_line(json).map(|line| out.extend(line.into_bytes())),
-                };
-                encoded.map_err(|why| format!("it does not fit schema {id}: {why}"))?;
-            }
-        }
-        Ok(out.into())
     }
 }
 
@@ -278,7 +278,7 @@ fn decode_number(bytes: &[u8]) -> Decoding {
 }
 
 /// Checks that the bytes are JSON, and returns it in one line. Line ends can't be inside of its strings.
-fn json_line(bytes: &[u8]) -> Result<String, String> {
+pub(crate) fn json_line(bytes: &[u8]) -> Result<String, String> {
     let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
     serde_json::from_str::<IgnoredAny>(text).map_err(|error| error.to_string())?;
     Ok(text.trim().replace(['\n', '\r'], " "))

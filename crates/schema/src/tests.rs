@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use crate::{DataFormat, Decoding, RegistryConfig, SchemaSources, Schemas};
+use crate::{DataFormat, Decoding, RegistryConfig, SchemaSources, Schemas, Typing};
 
 const BYTES_MAX: usize = 1 << 20;
 const SHOP: &str = r#"syntax = "proto3"; package shop;
@@ -21,6 +21,13 @@ const SHOP: &str = r#"syntax = "proto3"; package shop;
         common.Customer customer = 2; google.protobuf.Timestamp at = 3; int32 count = 4;
     }
     message Other { map<string, int32> tags = 1; message Inner { Inner next = 1; google.protobuf.Any any = 2; } }"#;
+const SPELLED_OUT_MAP: &str = r#"syntax = "proto3"; import "google/type/decimal.proto";
+    message Outer {
+        repeated TagsEntry tags = 1; map<string, int32> counts = 2;
+        message TagsEntry { option map_entry = true; string key = 1; int32 value = 2; }
+        message First { google.type.Decimal first = 1; }
+        message Second { google.type.Decimal second = 1; }
+    }"#;
 const CUSTOMER: &str = r#"syntax = "proto3"; package common; message Customer { string name = 1; }"#;
 
 fn registered(path: &str) -> Option<Value> {
@@ -57,6 +64,29 @@ fn registered(path: &str) -> Option<Value> {
         "/schemas/ids/6" => {
             avro(json!({ "type": "record", "name": "List", "fields": [{ "name": "next", "type": ["null", "List"] }] }))
         }
+        "/schemas/ids/7" => {
+            let decimal = json!({ "type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2 });
+            avro(json!({ "type": "record", "name": "Defaults", "fields": [
+                { "name": "fee", "type": [decimal, "null"], "default": "1" },
+                { "name": "blobs", "type": { "type": "array", "items": ["bytes", "null"] }, "default": ["abcd"] },
+            ]}))
+        }
+        "/schemas/ids/8" => avro(json!({ "type": "error", "name": "my-shop.Straße$", "fields": [
+            { "name": "e-mail", "type": "string", "default": null },
+            { "name": "id", "type": { "type": "string", "logicalType": "uuid" } },
+            { "name": "state", "type": { "type": "enum", "name": "State", "symbols": ["on-hold"] } },
+        ]})),
+        "/schemas/ids/9" => json!({ "schemaType": "PROTOBUF", "schema": SPELLED_OUT_MAP }),
+        "/schemas/ids/10" => json!({
+            "schemaType": "PROTOBUF", "schema": "syntax = 'proto3'; import public 'c.proto';",
+            "references": [reference("c.proto", "common/c")],
+        }),
+        "/schemas/ids/11" => json!({ "schemaType": "PROTOBUF", "schema": "edition = '2023'; message A {}" }),
+        "/schemas/ids/12" => avro(json!({ "type": "record", "name": "Row", "fields": [
+            { "name": "count", "type": ["int", "null"] },
+            { "name": "zip", "type": ["string", "null"] },
+            { "name": "paid", "type": "boolean" },
+        ]})),
         _ => return None,
     })
 }
@@ -88,7 +118,7 @@ async fn start_registry(header: &'static str) -> (RegistryConfig, Arc<AtomicUsiz
 }
 
 fn load(registry: Option<RegistryConfig>) -> Schemas {
-    Schemas::load(SchemaSources { registry, proto_paths: Vec::new() }, Arc::new(TcpNet), BYTES_MAX).unwrap()
+    Schemas::load(SchemaSources { registry, ..SchemaSources::default() }, Arc::new(TcpNet), BYTES_MAX).unwrap()
 }
 
 async fn with_registry() -> Schemas {
@@ -152,6 +182,51 @@ async fn protobuf_with_imports_is_decoded_by_the_indexes_of_its_message() {
 }
 
 #[tokio::test]
+async fn the_default_of_bytes_has_one_character_for_each_at_any_depth() {
+    let encoded = with_registry().await.encoder("id:7").await.unwrap().encode(b"{}").unwrap();
+    assert_eq!(encoded, framed(7, b"\x00\x021\x02\x00\x08abcd\x00"), "the fee is 0.49");
+}
+
+#[tokio::test]
+async fn avro_that_only_java_would_accept_is_decoded() {
+    let schemas = with_registry().await;
+    let json = r#"{"e-mail":"a","id":"","state":"on-hold"}"#;
+    assert_round_trip(&schemas, "id:8", &framed(8, b"\x02a\x00\x00"), json).await;
+    let without = schemas.encoder("id:8").await.unwrap().encode(br#"{"id":"","state":"on-hold"}"#);
+    assert!(without.unwrap_err().contains("e-mail: the field is missing, and its default"));
+}
+
+#[tokio::test]
+async fn the_cells_of_a_row_get_their_types_from_the_schema() {
+    let schemas = with_registry().await;
+    let encode =
+        async |id, row: &str| schemas.encoder(id).await.unwrap().with_typing(Typing::Cells).encode(row.as_bytes());
+    assert_eq!(
+        encode("id:12", r#"{"count":"7","zip":"7","paid":"TRUE"}"#).await.unwrap(),
+        framed(12, b"\0\x0e\0\x027\x01")
+    );
+    assert_eq!(encode("id:12", r#"{"count":"","zip":"","paid":"false"}"#).await.unwrap(), framed(12, b"\x02\x02\0"));
+    assert!(encode("id:12", r#"{"count":"1,5","zip":"","paid":"false"}"#).await.unwrap_err().contains("count"));
+    assert_eq!(encode("id:2", r#"{"order_id":"7","count":""}"#).await.unwrap(), framed(2, b"\0\x08\x07"));
+}
+
+#[tokio::test]
+async fn the_indexes_of_protobuf_count_the_messages_in_the_text() {
+    let schemas = with_registry().await;
+    let first = decode(&schemas, &framed(9, b"\x04\x00\x02\x0a\x03\x0a\x017"), "auto").await;
+    assert_eq!(first.unwrap(), r#"{"first":{"value":"7"}}"#);
+    assert_eq!(decode(&schemas, &framed(10, b"\x00\x0a\x02Al"), "auto").await.unwrap(), r#"{"name":"Al"}"#);
+    assert!(decode(&schemas, &framed(11, b"\x00"), "auto").await.unwrap_err().contains("editions are not supported"));
+}
+
+#[test]
+fn all_files_that_a_registry_has_built_in_compile() {
+    let imports: String = crate::protobuf::built_in::files().map(|(name, _)| format!("import '{name}';")).collect();
+    let file = crate::protobuf::compile_registered(&format!("syntax = 'proto3'; {imports}"), Default::default());
+    assert_eq!(file.unwrap().dependencies().len(), 19);
+}
+
+#[tokio::test]
 async fn json_behind_an_id_and_protobuf_need_no_registry() {
     assert_round_trip(&with_registry().await, "id:3", &framed(3, b"17"), "17").await;
     let schemas = load(None);
@@ -172,7 +247,7 @@ async fn proto_files_give_names_to_messages_without_a_schema_id() {
     let order = r#"syntax = "proto3"; import "common/customer.proto"; message Order { common.Customer by = 1; }"#;
     std::fs::write(directory.path().join("order.proto"), order).unwrap();
     for path in [directory.path().to_owned(), directory.path().join("order.proto")] {
-        let sources = SchemaSources { registry: None, proto_paths: vec![path] };
+        let sources = SchemaSources { proto_paths: vec![path], ..SchemaSources::default() };
         let schemas = Schemas::load(sources, Arc::new(TcpNet), BYTES_MAX).unwrap();
         assert_eq!(schemas.message_names(), ["Order", "common.Customer"]);
         let (bytes, json) = (b"\x0a\x04\x0a\x02Al", r#"{"by":{"name":"Al"}}"#);
@@ -259,6 +334,6 @@ async fn a_registry_that_does_not_respond_delays_only_the_first_record() {
 fn a_password_is_not_sent_to_another_machine_without_encryption() {
     let url = "http://registry:8081".parse().unwrap();
     let registry = Some(RegistryConfig { url, credentials_file: Some("credentials".into()), ca: None });
-    let loaded = Schemas::load(SchemaSources { registry, proto_paths: Vec::new() }, Arc::new(TcpNet), BYTES_MAX);
+    let loaded = Schemas::load(SchemaSources { registry, ..SchemaSources::default() }, Arc::new(TcpNet), BYTES_MAX);
     assert!(loaded.is_err_and(|error| error.contains("https://")));
 }

@@ -33,14 +33,11 @@ pub fn format_timestamp(time: i64, unit: Unit) -> Option<String> {
     Some(format!("{}{rest}", text.trim_end_matches('Z')))
 }
 
-/// Parses a timestamp in UTC. Returns `None` if it is more precise than its unit.
+/// Parses a timestamp, which is in UTC unless it has a zone. Returns `None` if it is more precise than its unit.
 pub fn parse_timestamp(text: &str, unit: Unit) -> Option<i64> {
-    let text = text.trim_end_matches('Z');
-    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let digits = 3 + unit.extra_digits() as usize;
-    let fraction = Some(format!("{fraction:0<digits$}")).filter(|fraction| fraction.len() == digits)?;
-    let whole = utc::parse(&format!("{seconds}Z")).ok()?.checked_mul(10_i64.pow(unit.extra_digits()))?;
-    whole.checked_add(fraction.parse::<u32>().ok()?.into())
+    let ns = utc::parse_ns(text).or_else(|| utc::parse_ns(&format!("{text}Z")))?;
+    let unit_ns = 10_i128.pow(6 - unit.extra_digits());
+    i64::try_from(ns / unit_ns).ok().filter(|_| ns % unit_ns == 0)
 }
 
 /// Formats days since 1970, as in `2026-01-31`.

@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::ser::{Error as _, Serialize, Serializer};
 
 use super::DECIMAL_DIGITS_MAX;
+use super::from_json::{branch_name, takes};
 use super::times::{Unit, format_date, format_timestamp};
 
 /// A value with the schema by which it was read. Only the schema has the scale of a decimal.
@@ -23,6 +24,22 @@ impl<'a> Typed<'a> {
     fn inner(&self, value: &'a Value, schema: &'a Schema) -> Self {
         Self { value, schema, names: self.names }
     }
+
+    /// Returns whether the JSON of this value may also fit another type of its union.
+    fn may_fit(&self, other: &Schema) -> bool {
+        let other = match other {
+            Schema::Ref { name } => self.names.get(name).copied().unwrap_or(other),
+            _ => other,
+        };
+        match (self.value, other) {
+            (Value::Record(fields), Schema::Record(record)) => {
+                fields.iter().all(|(name, _)| record.lookup.contains_key(name))
+            }
+            (Value::Map(entries), Schema::Record(record)) => entries.keys().all(|key| record.lookup.contains_key(key)),
+            (Value::Record(_) | Value::Map(_) | Value::Array(_) | Value::Null, _) | (_, Schema::Null) => false,
+            _ => serde_json::to_value(self).is_ok_and(|json| takes(&json, other)),
+        }
+    }
 }
 
 impl Serialize for Typed<'_> {
@@ -33,7 +50,12 @@ impl Serialize for Typed<'_> {
                 self.inner(value, self.names.get(name).ok_or_else(mismatch)?).serialize(out)
             }
             (Value::Union(index, value), Schema::Union(union)) => {
-                self.inner(value, union.variants().get(*index as usize).ok_or_else(mismatch)?).serialize(out)
+                let (earlier, rest) = union.variants().split_at_checked(*index as usize).ok_or_else(mismatch)?;
+                let inner = self.inner(value, rest.first().ok_or_else(mismatch)?);
+                if earlier.iter().any(|other| inner.may_fit(other)) {
+                    return out.collect_map([(branch_name(inner.schema), inner)]);
+                }
+                inner.serialize(out)
             }
             (Value::Array(items), Schema::Array(array)) => {
                 out.collect_seq(items.iter().map(|item| self.inner(item, &array.items)))

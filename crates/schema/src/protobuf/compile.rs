@@ -5,38 +5,20 @@ use std::path::{Path, PathBuf};
 
 use prost_reflect::prost_types::{DescriptorProto, EnumDescriptorProto, UninterpretedOption};
 use prost_reflect::{DescriptorPool, FileDescriptor, Kind, MessageDescriptor};
-use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver, IncludeFileResolver};
+use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
 use protox::{Compiler, Error};
 
 /// The name of a registry's schema. A registry has names only for the schemas that another one imports.
 const ROOT_FILE: &str = "registered-schema.proto";
 
-/// Files that a registry has built in, beyond `google/protobuf`. It does not list them as references of a schema.
-const BUILT_IN: [(&str, &str); 6] = [
-    // This file has only options.
-    ("confluent/meta.proto", "package confluent;"),
-    (
-        "confluent/type/decimal.proto",
-        "package confluent.type; message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
-    ),
-    ("google/type/date.proto", "package google.type; message Date { int32 year = 1; int32 month = 2; int32 day = 3; }"),
-    (
-        "google/type/timeofday.proto",
-        "package google.type; message TimeOfDay { int32 hours = 1; int32 minutes = 2; int32 seconds = 3; int32 nanos = \
-         4; }",
-    ),
-    (
-        "google/type/money.proto",
-        "package google.type; message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }",
-    ),
-    ("google/type/latlng.proto", "package google.type; message LatLng { double latitude = 1; double longitude = 2; }"),
-];
-
 /// Compiles a schema of a registry. `imports` has the text of each file that it needs, by the name in the `import`.
 pub fn compile_registered(text: &str, mut imports: BTreeMap<String, String>) -> Result<FileDescriptor, String> {
     imports.insert(ROOT_FILE.to_owned(), text.to_owned());
     let pool = compile(Texts(imports), [PathBuf::from(ROOT_FILE)])?;
-    Ok(pool.get_file_by_name(ROOT_FILE).expect("the file was compiled"))
+    let root = pool.get_file_by_name(ROOT_FILE).expect("the file was compiled");
+    // A file that only forwards to another one stands for that one.
+    let forwarded = root.public_dependencies().next().filter(|_| root.messages().len() == 0);
+    Ok(forwarded.unwrap_or(root))
 }
 
 /// Compiles files, and all `.proto` files below directories. Imports are relative to those directories, and to the
@@ -49,9 +31,9 @@ pub fn compile_files(paths: &[PathBuf]) -> Result<DescriptorPool, String> {
         let path = std::path::absolute(path).map_err(cant_read)?;
         if path.metadata().map_err(cant_read)?.is_dir() {
             find_proto_files(&path, &mut files).map_err(cant_read)?;
-            includes.add(IncludeFileResolver::new(path));
+            includes.add(Directory(path));
         } else {
-            includes.add(IncludeFileResolver::new(path.parent().unwrap_or(&path).to_owned()));
+            includes.add(Directory(path.parent().unwrap_or(&path).to_owned()));
             files.push(path);
         }
     }
@@ -79,14 +61,16 @@ fn compile(
     own: impl FileResolver + 'static,
     files: impl IntoIterator<Item = PathBuf>,
 ) -> Result<DescriptorPool, String> {
-    let built_in = BUILT_IN.iter().map(|(name, text)| ((*name).to_owned(), format!("syntax = \"proto3\"; {text}")));
     let mut resolver = ChainFileResolver::new();
     resolver.add(own);
     resolver.add(GoogleFileResolver::new());
-    resolver.add(Texts(built_in.collect()));
+    resolver.add(Texts(super::built_in::files().collect()));
     let mut compiler = Compiler::with_file_resolver(resolver);
     // The debug text of this error has the file and the line.
-    compiler.open_files(files).map_err(|error| format!("{error:?}"))?;
+    compiler.open_files(files).map_err(|error| match format!("{error:?}") {
+        why if why.contains("found 'edition'") => format!("{why}; editions are not supported, only proto2 and proto3"),
+        why => why,
+    })?;
     let pool = compiler.descriptor_pool();
     if let Some(entry) = pool.all_messages().find(|message| message.is_map_entry() && !has_key_and_value(message)) {
         return Err(format!("{} has the option map_entry, but not the key and the value of a map", entry.full_name()));
@@ -100,6 +84,23 @@ fn has_key_and_value(entry: &MessageDescriptor) -> bool {
     let singular = |number| entry.get_field(number).filter(|field| !field.is_list() && !field.is_map());
     let (Some(key), Some(_value)) = (singular(1), singular(2)) else { return false };
     !matches!(key.kind(), Kind::Double | Kind::Float | Kind::Bytes | Kind::Enum(_) | Kind::Message(_))
+}
+
+/// The files below a directory.
+struct Directory(PathBuf);
+
+impl FileResolver for Directory {
+    fn resolve_path(&self, path: &Path) -> Option<String> {
+        path.strip_prefix(&self.0).ok()?.to_str().map(str::to_owned)
+    }
+
+    fn open_file(&self, name: &str) -> Result<File, Error> {
+        match highwater_text_file::read(&self.0.join(name)) {
+            Ok(text) => File::from_source(name, &text),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(Error::file_not_found(name)),
+            Err(error) => Err(Error::new(format!("can't read {name}: {error}"))),
+        }
+    }
 }
 
 /// Files by their names. Their custom options are removed: decoding needs none, the files that define them are often
@@ -138,6 +139,9 @@ fn simplify_enum(enumeration: &mut EnumDescriptorProto) {
 }
 
 fn simplify_message(message: &mut DescriptorProto) {
+    // The indexes of a record count the messages in the text. So the entries that the parser has generated for `map<>`
+    // come last. An entry that the text spells out has an option that is not interpreted yet.
+    message.nested_type.sort_by_key(|inner| inner.options.as_ref().is_some_and(|options| options.map_entry()));
     remove_custom_options!([&mut *message]);
     remove_custom_options!(&mut message.field);
     remove_custom_options!(&mut message.extension);
