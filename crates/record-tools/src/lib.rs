@@ -12,6 +12,7 @@
 
 mod dead_letter;
 mod decoded_record;
+mod json_fields;
 mod parse_record;
 pub mod queue;
 mod queue_record;
@@ -25,7 +26,8 @@ mod start_position;
 
 pub use dead_letter::DeadLetter;
 pub use decoded_record::{DecodedRecord, RecordDecoder};
-pub use parse_record::{RecordContent, json_record, key_from_field, split_key_value};
+pub use json_fields::field_text;
+pub use parse_record::{RecordContent, json_record, partition_in_copy, split_key_value};
 pub use queue_record::{QueueRecord, QueueRecordError};
 pub use record_format::RecordFormat;
 pub use record_json::json_bytes;

@@ -1,11 +1,14 @@
 //! Parses text into records to send.
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use highwater_client::{ConsumerRecord, ProducerRecord, TimestampMs, TopicRef};
 use highwater_schema::Encoder;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::json_fields::describe;
 
 /// A record that is to be sent, while its key and its value can still be encoded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,14 +56,14 @@ impl RecordContent {
 /// was, not where it goes. Neither is what was decoded or found: `key` and `value` have the bytes.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct JsonRecord {
+struct JsonRecord<'a> {
     /// The value must be given, even if it is null. Otherwise a misspelt name would write a tombstone.
-    #[serde(deserialize_with = "Option::deserialize")]
-    value: Option<JsonBytes>,
+    #[serde(borrow, deserialize_with = "Option::deserialize")]
+    value: Option<&'a RawValue>,
     #[serde(default)]
-    key: Option<JsonBytes>,
+    key: Option<&'a RawValue>,
     #[serde(default)]
-    headers: Vec<JsonHeader>,
+    headers: Vec<JsonHeader<'a>>,
     partition: Option<u32>,
     /// The number of partitions of the topic from which the record was exported.
     partition_count: Option<usize>,
@@ -81,22 +84,10 @@ struct JsonRecord {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct JsonHeader {
+struct JsonHeader<'a> {
     name: String,
-    #[serde(default)]
-    value: Option<JsonBytes>,
-}
-
-/// Text, or `{"hex": "ff00"}` for bytes that are not UTF-8.
-#[derive(Debug, Deserialize)]
-#[serde(
-    untagged,
-    expecting = "expected text, null or {\"hex\": \"...\"} (a JSON document as value is written as text, with its \
-     quotes escaped)"
-)]
-enum JsonBytes {
-    Text(String),
-    Hex(HexBytes),
+    #[serde(borrow, default)]
+    value: Option<&'a RawValue>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -105,50 +96,48 @@ struct HexBytes {
     hex: String,
 }
 
-impl JsonBytes {
-    fn into_bytes(self) -> Result<Bytes, String> {
-        match self {
-            Self::Text(text) => Ok(Bytes::from(text)),
-            Self::Hex(HexBytes { hex }) => {
-                decode_hex(&hex).map(Bytes::from).ok_or_else(|| format!("{hex:?} is not valid hexadecimal"))
-            }
-        }
+/// Returns the text of a string, the bytes of `{"hex": "ff00"}`, and any other JSON as it is written.
+fn to_bytes(json: &RawValue) -> Result<Bytes, String> {
+    if json.get().starts_with('"') {
+        return serde_json::from_str::<String>(json.get()).map(Bytes::from).map_err(|error| describe(&error));
+    }
+    match Some(json.get()).filter(|json| json.starts_with('{')).and_then(|json| serde_json::from_str(json).ok()) {
+        Some(HexBytes { hex }) => HEXLOWER_PERMISSIVE
+            .decode(hex.as_bytes())
+            .map(Bytes::from)
+            .map_err(|_| format!("{hex:.100?} is not valid hexadecimal")),
+        None => Ok(Bytes::copy_from_slice(json.get().as_bytes())),
     }
 }
 
-fn decode_hex(text: &str) -> Option<Vec<u8>> {
-    let digits: Vec<u8> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
-    let is_whole = digits.len().is_multiple_of(2);
-    is_whole.then(|| digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
-}
-
-impl JsonRecord {
+impl JsonRecord<'_> {
     /// Returns the partition for a topic that has `count` of them, or an unknown number. `None`: the key decides.
-    ///
-    /// Example: a key is in partition 2 of 6. In a copy with 12 partitions, producers may send it to partition 8, so
-    /// the old number would split the key. In a copy with 6 partitions the old number is right for any partitioner.
     fn partition_among(&self, count: Option<usize>) -> Option<u32> {
-        let partition = self.partition?;
-        if self.partition_count.is_none() || self.partition_count == count {
-            return Some(partition);
+        match self.partition_count {
+            None => self.partition,
+            Some(before) => partition_in_copy(self.partition?, self.key.is_some(), before, count?),
         }
-        // Records without a key stay together with those of their partition, and so keep their order.
-        partition.checked_rem(u32::try_from(count?).ok()?).filter(|_| self.key.is_none())
     }
+}
+
+/// Returns the partition of a record in a copy of its topic. The topic has `count` partitions, and the copy
+/// `copy_count`. `None`: the key decides.
+///
+/// Example: a key is in partition 2 of 6. In a copy with 12 partitions, producers may send it to partition 8, so the
+/// old number would split the key. In a copy with 6 partitions the old number is right for any partitioner.
+pub fn partition_in_copy(partition: u32, has_key: bool, count: usize, copy_count: usize) -> Option<u32> {
+    if count == copy_count {
+        return Some(partition);
+    }
+    // Records without a key stay together with those of their partition, and so keep their order.
+    partition.checked_rem(u32::try_from(copy_count).ok()?).filter(|_| !has_key)
 }
 
 /// Parses a JSON object into a record for a topic with `partition_count` partitions. `None`: the number is not known.
 pub fn json_record(text: &[u8], partition_count: Option<usize>) -> Result<RecordContent, String> {
-    let read: JsonRecord = serde_json::from_slice(text).map_err(|error| {
-        // The error says that it is at line 1, because each line is parsed by itself. This is removed, and the caller
-        // adds the number of the line in the input.
-        let column = error.column();
-        let what = error.to_string();
-        let what = what.split(" at line ").next().unwrap_or_default().to_owned();
-        if column > 0 { format!("{what} (column {column})") } else { what }
-    })?;
+    let read: JsonRecord<'_> = serde_json::from_slice(text).map_err(|error| describe(&error))?;
     let partition = read.partition_among(partition_count);
-    let bytes = |json: Option<JsonBytes>| json.map(JsonBytes::into_bytes).transpose();
+    let bytes = |json: Option<&RawValue>| json.map(to_bytes).transpose();
     let headers = read.headers.into_iter().map(|header| Ok((header.name, bytes(header.value)?)));
     Ok(RecordContent {
         key: bytes(read.key)?,
@@ -160,27 +149,10 @@ pub fn json_record(text: &[u8], partition_count: Option<usize>) -> Result<Record
     })
 }
 
-/// Returns the value of `field` in a JSON object, as a key. `customer.id` is the field `id` of the object `customer`.
-/// Returns `None` if the field is null or absent.
-pub fn key_from_field(json: &[u8], field: &str) -> Result<Option<Bytes>, String> {
-    let object: serde_json::Map<String, Value> = serde_json::from_slice(json)
-        .map_err(|error| format!("--key-field needs a JSON object on each line ({error})"))?;
-    let nested = || {
-        let mut names = field.split('.');
-        let outer = object.get(names.next()?)?;
-        names.try_fold(outer, |outer, name| outer.get(name))
-    };
-    Ok(match object.get(field).or_else(nested) {
-        None | Some(Value::Null) => None,
-        Some(Value::String(text)) => Some(Bytes::from(text.clone())),
-        Some(other) => Some(Bytes::from(other.to_string())),
-    })
-}
-
 /// Splits a line into key and value at the first `separator`.
 pub fn split_key_value(text: &Bytes, separator: &str) -> Result<(Bytes, Bytes), String> {
     let wanted = separator.as_bytes();
-    match text.windows(wanted.len()).position(|window| window == wanted) {
+    match memchr::memmem::find(text, wanted) {
         Some(at) => Ok((text.slice(..at), text.slice(at + wanted.len()..))),
         None => Err(format!("missing separator {separator:?} between key and value")),
     }
@@ -242,10 +214,9 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_taken_from_a_field_at_any_depth() {
-        let key = |field| key_from_field(br#"{"a":{"id":7},"b.c":"x","none":null}"#, field).unwrap();
-        assert_eq!(["a.id", "b.c", "none", "id"].map(key), [Some("7".into()), Some("x".into()), None, None]);
-        assert!(key_from_field(b"17", "a").is_err());
+    fn a_key_or_a_value_that_is_not_a_string_is_sent_as_it_is_written() {
+        let content = json_record(br#"{"key":7.10,"value":{"b": 1, "hex": "ff"}}"#, None).unwrap();
+        assert_eq!((content.key.unwrap(), content.value.unwrap()), ("7.10".into(), r#"{"b": 1, "hex": "ff"}"#.into()));
     }
 
     #[test]
@@ -255,7 +226,6 @@ mod tests {
         for (bad, why) in [
             (r#"{"key":"k"}"#, "value"),
             (r#"{"key":"k","val":"v","value":null}"#, "val"),
-            (r#"{"value":{"total":12}}"#, "escaped"),
             (r#"{"value":{"hex":"f"}}"#, "hexadecimal"),
             (r#"{"value":"v""#, "column 12"),
             ("plain text", "expected"),

@@ -59,7 +59,8 @@ impl FromStr for StartPosition {
         if text.parse::<i64>().is_ok() {
             return Err(format!("{text} may be an offset or a time: write offset:{text} or timestamp:{text}"));
         }
-        timestamp(text).map_err(|_| format!("must be {START_POSITIONS}"))
+        timestamp(text)
+            .map_err(|why| if utc::lacks_time_zone(text) { why } else { format!("must be {START_POSITIONS}") })
     }
 }
 

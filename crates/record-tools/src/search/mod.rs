@@ -3,6 +3,7 @@
 //! Example: `error order.total>12 "not found"` finds records with `error` and `not found` anywhere, and with a number
 //! above 12 in the field `total` of an object `order`.
 
+mod folded;
 mod searched_record;
 mod term;
 
@@ -14,7 +15,7 @@ use self::term::{Term, parse_terms};
 use crate::{DecodedRecord, RecordDecoder};
 
 /// Chooses records by their key and by words. The default chooses all records.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct RecordFilter {
     /// The key that a record must have. `None`: any key.
     key: Option<String>,
@@ -60,7 +61,6 @@ impl RecordFilter {
     /// Returns where each word is, or `None` if the record does not match. Sets the entry of `has_field` for each word
     /// whose field the record has.
     fn find(&self, record: &DecodedRecord<'_>, has_field: &mut [bool]) -> Option<Vec<String>> {
-        // A search without terms matches every record, so the record's texts are not copied.
         if self.terms.is_empty() {
             return Some(Vec::new());
         }
@@ -228,10 +228,36 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn text_is_found_in_any_letter_case_and_behind_escapes() {
+        for value in [r#"{"name": "M\u00fcller \ud83d\ude00", "to": "a\/b"}"#, r#"{"name":"MÜLLER 😀","to":"a/b"}"#]
+        {
+            let record = record(b"", value.as_bytes());
+            let fields = matched(&record, "Müller MÜLLER müller 😀 a/b").await.unwrap();
+            assert!(fields[0].starts_with("name: "), "{value}");
+            assert!(matched(&record, "Muller").await.is_none());
+        }
+    }
+
+    #[tokio::test]
+    async fn records_after_the_first_with_a_field_are_compared_alike() {
+        let mut search = search(DataFormat::Auto, "", "a.größe>5");
+        for (value, is_match) in [
+            (r#"{"a":{"größe":1}}"#, false),
+            (r#"{"a":{"größe" : 6}}"#, true),
+            (r#"{"a.größe":"6"}"#, true),
+            (r#"{"a":{"größe":[1,6]}}"#, true),
+            (r#"{"a":{"gr\u00f6\u00dfe":6}}"#, true),
+            (r#"{"b":{"größe":6},"a":{"größe":5}}"#, false),
+        ] {
+            assert_eq!(search.matches(&record(b"", value.as_bytes())).await, is_match, "{value}");
+        }
+    }
+
+    #[tokio::test]
     async fn a_match_names_its_field() {
         let found = matched(&order(), "total>9 b-2 customer 4bf").await.unwrap();
         let expected =
-            ["order.total: 12.5", "lines.article: \"B-2\"", "key: \"customer-7\"", "header trace.id: \"4bf9\""];
+            ["order.total: 12.50", "lines.article: \"B-2\"", "key: \"customer-7\"", "header trace.id: \"4bf9\""];
         assert_eq!(found, expected);
     }
 
