@@ -4,6 +4,7 @@
 
 mod audit;
 mod cli;
+mod cli_files;
 mod cli_habits;
 mod cli_insight;
 mod cli_queues;

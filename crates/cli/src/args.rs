@@ -238,7 +238,7 @@ fn client_builder(cluster: &Context, password: String) -> Outcome<ClientBuilder>
     }
     if let Some(file) = cluster.token_file.clone() {
         builder = builder.token(move || {
-            let token = std::fs::read_to_string(&file);
+            let token = highwater_text_file::read(&file);
             token.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))
         });
     }

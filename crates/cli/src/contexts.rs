@@ -101,7 +101,7 @@ impl Contexts {
     /// Reads the contexts of this user. There are none if the user has no such file.
     pub fn load() -> Outcome<Self> {
         let Some(path) = file_path() else { return Ok(Self::default()) };
-        let text = match fs::read_to_string(&path) {
+        let text = match highwater_text_file::read(&path) {
             Ok(text) => text,
             Err(error) if ABSENT.contains(&error.kind()) => return Ok(Self::default()),
             Err(error) => return Err(Failure::usage(format!("can't read {}: {error}", path.display()))),

@@ -7,10 +7,13 @@ mod completion;
 mod contexts;
 mod failure;
 mod hidden_line;
+mod input;
 mod live_screen;
 mod output;
+mod progress;
 mod prompt;
 mod schema_args;
+mod terminal_text;
 mod tls_probe;
 mod topic_args;
 

@@ -6,7 +6,7 @@
 
 use std::env::VarError;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Read};
 use std::path::Path;
 
 use console::Term;
@@ -51,7 +51,7 @@ pub fn new_password(user: &str, file: Option<&Path>) -> Outcome<String> {
         return read_file(file);
     }
     if !has_terminal() {
-        return first_line(io::stdin().lock(), "standard input");
+        return first_line(io::stdin(), "standard input");
     }
     let password = ask(&format!("New password of {user}: "))?;
     if ask("Confirm password: ")? == password {
@@ -105,19 +105,17 @@ fn read_file(file: &Path) -> Outcome<String> {
     let name = file.display().to_string();
     let opened =
         File::open(file).map_err(|error| Failure::usage(format!("can't read the password in {name}: {error}")));
-    first_line(BufReader::new(opened?), &name)
+    first_line(opened?, &name)
 }
 
 /// Returns the first line, without its end. Spaces belong to a password.
-fn first_line(mut source: impl BufRead, name: &str) -> Outcome<String> {
-    let mut line = String::new();
-    let read = source.read_line(&mut line);
-    read.map_err(|error| Failure::usage(format!("can't read the password in {name}: {error}")))?;
-    let password = line.trim_end_matches(['\r', '\n']);
+fn first_line(source: impl Read + Send, name: &str) -> Outcome<String> {
+    let read = highwater_text_file::first_line(source);
+    let password = read.map_err(|error| Failure::usage(format!("can't read the password in {name}: {error}")))?;
     if password.is_empty() {
         return Err(Failure::usage(format!("the first line of {name} must be the password, and it is empty")));
     }
-    Ok(password.to_owned())
+    Ok(password)
 }
 
 #[cfg(test)]
@@ -127,7 +125,7 @@ mod tests {
     #[test]
     fn a_password_is_the_first_line_with_its_spaces() {
         let read = |text: &str| first_line(text.as_bytes(), "it").ok();
-        for text in [" a b ", " a b \n", " a b \r\nmore\n"] {
+        for text in [" a b ", " a b \n", " a b \r\nmore\n", "\u{feff} a b \r\n"] {
             assert_eq!(read(text).as_deref(), Some(" a b "), "{text:?}");
         }
         assert_eq!(read(""), None);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use highwater_env::TcpNet;
-use highwater_schema::{RegistryConfig, RegistryUrl, SchemaSources, Schemas};
+use highwater_schema::{DataFormat, RegistryConfig, RegistryUrl, SchemaSources, Schemas};
 
 use crate::failure::{Failure, Outcome};
 
@@ -32,8 +32,9 @@ pub struct SchemaArgs {
 }
 
 impl SchemaArgs {
-    /// Compiles the `.proto` files. The registry is asked only when a schema is needed.
-    pub fn load(&self) -> Outcome<Arc<Schemas>> {
+    /// Compiles the `.proto` files, and reads the Avro files that `formats` name. The registry is asked only when a
+    /// schema is needed.
+    pub fn load(&self, formats: impl IntoIterator<Item = DataFormat>) -> Outcome<Arc<Schemas>> {
         let url = self.schema_registry.as_deref().map(str::parse::<RegistryUrl>).transpose();
         let registry =
             url.map_err(|why| Failure::usage(format!("--schema-registry {why}")))?.map(|url| RegistryConfig {
@@ -41,7 +42,9 @@ impl SchemaArgs {
                 credentials_file: self.schema_registry_credentials_file.clone(),
                 ca: self.schema_registry_ca.clone(),
             });
-        let sources = SchemaSources { registry, proto_paths: self.proto.clone() };
+        let avro_file = |format| if let DataFormat::AvroFile(file) = format { Some(file) } else { None };
+        let avro_files = formats.into_iter().filter_map(avro_file).collect();
+        let sources = SchemaSources { registry, proto_paths: self.proto.clone(), avro_files };
         Schemas::load(sources, Arc::new(TcpNet), DECODED_BYTES_MAX).map(Arc::new).map_err(Failure::usage)
     }
 }

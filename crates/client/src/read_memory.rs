@@ -180,7 +180,7 @@ mod tests {
 
     fn memory() -> ReadMemory {
         let [fetched, decoded] = [4 << 20; 2].map(|bytes| FairBytes::new(bytes).share(ShareOwner::Address(None)));
-        ReadMemory::new(fetched, decoded)
+        ReadMemory::new(fetched, decoded, Arc::new(|_| Ok(())))
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! `highwater consume`: prints the records of a topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
@@ -8,7 +8,7 @@ use highwater_client::{
     BoundedRead, Client, Consumer, ConsumerConfig, IsolationLevel, PartitionId, StartAt, TimestampMs,
 };
 use highwater_env::Env;
-use highwater_record_tools::{NamedPartition, OffsetRange, Order, RecordFormat, ScanLimits, StartPosition, scan};
+use highwater_record_tools::{NamedPartition, OffsetRange, Order, ScanLimits, StartPosition, scan};
 use highwater_schema::DataFormat;
 
 use crate::args::{ConnectArgs, block_on, report_connection_loss, run_until_signal};
@@ -20,8 +20,9 @@ use crate::topic_args::TopicArgs;
 mod group;
 mod permissions;
 mod printer;
+mod table;
 
-use printer::Printer;
+use printer::{OutputFormat, Printer};
 
 /// Consume records from topics.
 #[derive(Debug, Args)]
@@ -32,6 +33,7 @@ use printer::Printer;
   highwater consume orders --tail 10            # the last 10, then follow
   highwater consume orders payments --from -1h --until-end
   highwater consume orders --from 2026-01-31T12:00:00Z --until-end
+  highwater consume orders --from 2026-01-31 --until 2026-02-01 --format csv --columns id,total > orders.csv
   highwater consume orders --key customer-7 --until-end
   highwater consume orders --search 'timeout order.total=12' --tail 5 --until-end
   highwater consume orders --format %p@%o:%k=%v
@@ -62,8 +64,8 @@ pub struct Consume {
     #[arg(long, conflicts_with = "group", allow_hyphen_values = true)]
     key: Option<String>,
     /// Filter by search terms, all of which must occur in the value, key or headers (case-insensitive). Double quotes
-    /// enclose a phrase. `order.total=12` compares a header, or a field of the decoded value or key. Other operators:
-    /// !=, >, >=, < and <=. --tail and --max count matches.
+    /// enclose a phrase. `order.total=12` compares a header, or a field of the decoded value or key, in its exact case.
+    /// Other operators: !=, >, >=, < and <=. --tail and --max count matches.
     #[arg(long, conflicts_with = "group", allow_hyphen_values = true, value_name = "WORDS")]
     search: Option<String>,
     /// Consumer group to join. Resumes at the committed offsets, and commits the printed records on Ctrl-C or after
@@ -90,11 +92,20 @@ pub struct Consume {
     /// without progress.
     #[arg(long)]
     until_end: bool,
-    /// Output format: value, key-value (tab-separated), json (JSON Lines), or a template with %t %p %o %T %k %v %m.
+    /// Exit before this position in each partition, or at its current end if that comes first: offset:N, or a time as
+    /// for --from. A time stands for the first record that is at least as new.
+    #[arg(long, allow_hyphen_values = true, value_name = "POSITION", conflicts_with_all = ["group", "tail"])]
+    until: Option<StartPosition>,
+    /// Output format: value, key-value (tab-separated), json (JSON Lines), csv, or a template with %t %p %o %T %k %v
+    /// %m.
     #[arg(long, default_value = "value")]
-    format: RecordFormat,
+    format: OutputFormat,
+    /// With --format csv: the fields of the JSON value that become columns, as in id,customer.name. [default: the whole
+    /// value]
+    #[arg(long, value_delimiter = ',', value_name = "FIELDS")]
+    columns: Vec<String>,
     /// Key deserializer: auto (by its schema id, if it has one), raw, number (4 or 8 bytes), protobuf (without a
-    /// schema), or protobuf:MESSAGE (with --proto). Decoded keys are printed as JSON.
+    /// schema), protobuf:MESSAGE (with --proto), or avro:FILE (without a schema id). Decoded keys are printed as JSON.
     #[arg(long, default_value = "auto", value_name = "FORMAT")]
     key_format: DataFormat,
     /// Value deserializer; see --key-format.
@@ -132,8 +143,7 @@ impl Consume {
         if let Err(failure) = consumed {
             return Err(permissions::explain_denial(self, &client, failure).await);
         }
-        printer.finish();
-        Ok(())
+        printer.finish()
     }
 
     async fn consume(&self, client: &Client, printer: &mut Printer<'_>) -> Outcome {
@@ -160,20 +170,28 @@ impl Consume {
         } else {
             self.assign(&mut consumer, from).await?;
         }
-        let mut bounds = if self.until_end { Some(BoundedRead::begin(&consumer).await?) } else { None };
+        let has_end = self.until_end || self.until.is_some();
+        let mut bounds = if has_end { Some(BoundedRead::begin(&consumer).await?) } else { None };
+        if let Some((bounds, until)) = bounds.as_mut().zip(self.until) {
+            bounds.end_before(&consumer, until.start_at(now())).await?;
+        }
         while left > 0 {
             if let Some(bounds) = &mut bounds
                 && bounds.is_finished(&consumer).await?
             {
                 break;
             }
+            let mut finished = BTreeSet::new();
             for record in consumer.poll(Duration::from_millis(200)).await? {
-                let is_before_end = bounds.as_ref().is_none_or(|bounds| bounds.includes(&record));
-                if is_before_end && left > 0 && printer.print_if_matching(&record).await? {
+                if bounds.as_ref().is_some_and(|bounds| !bounds.includes(&record)) {
+                    finished.insert((record.topic.clone(), record.partition));
+                } else if left > 0 && printer.print_if_matching(&record).await? {
                     left -= 1;
                 }
             }
             printer.flush()?;
+            // The rest of these partitions would be fetched for as long as others are unfinished.
+            finished.iter().try_for_each(|(topic, partition)| consumer.pause(topic.as_str(), *partition))?;
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use crate::output::{OutputArgs, format_facts, format_table, join_or_dash, print_
 
 mod remove_member;
 mod reset;
+mod saved_offsets;
 
 pub use reset::print_resets;
 
@@ -36,6 +37,8 @@ enum GroupCommand {
     List(List),
     Describe(Describe),
     ResetOffsets(reset::ResetOffsets),
+    SaveOffsets(saved_offsets::SaveOffsets),
+    RestoreOffsets(saved_offsets::RestoreOffsets),
     RemoveMember(remove_member::RemoveMember),
     #[command(visible_alias = "rm")]
     Delete(Delete),
@@ -100,6 +103,8 @@ impl Group {
                 GroupCommand::List(command) => command.list().await,
                 GroupCommand::Describe(command) => command.describe().await,
                 GroupCommand::ResetOffsets(command) => command.reset().await,
+                GroupCommand::SaveOffsets(command) => command.save().await,
+                GroupCommand::RestoreOffsets(command) => command.restore().await,
                 GroupCommand::RemoveMember(command) => command.remove().await,
                 GroupCommand::Delete(command) => command.delete().await,
             }
@@ -124,7 +129,11 @@ impl GroupListRow {
     pub async fn fetch_all(admin: &Admin) -> Outcome<Vec<Self>> {
         let groups = admin.list_groups().await?;
         // The lags need a response from every partition's leader. Without it, the groups are listed all the same.
-        let mut lags = admin.group_lags().await.unwrap_or_default();
+        let mut lags = admin
+            .group_lags()
+            .await
+            .inspect_err(|error| print_message(format!("warning: {error}")))
+            .unwrap_or_default();
         let queues = queue::fetch_totals(admin, &groups).await;
         let row = |group: GroupListing| {
             let lags = lags.remove(&group.group_id);

@@ -2,7 +2,6 @@
 
 mod acls;
 mod create;
-mod progress;
 mod promote;
 mod status;
 #[cfg(test)]

@@ -11,6 +11,7 @@ use crate::failure::{Failure, FailureKind, Outcome};
 use crate::output::{OutputArgs, join_or_dash, print_line, print_message};
 use crate::topic_args::{TopicArg, TopicArgs};
 
+mod copy;
 mod list;
 mod move_dir;
 mod move_replicas;
@@ -23,7 +24,7 @@ pub use out::TopicOut;
 const RETENTION_CONFIGS: [&str; 4] =
     ["cleanup.policy", "remote.log.delete.on.disable", "retention.bytes", "retention.ms"];
 
-/// Create, list, describe, alter and delete topics.
+/// Create, list, describe, alter, copy and delete topics.
 #[derive(Debug, Args)]
 pub struct Topic {
     #[command(subcommand)]
@@ -40,6 +41,7 @@ enum TopicCommand {
     #[command(visible_alias = "rm")]
     Delete(Delete),
     DeleteRecords(DeleteRecords),
+    Copy(copy::CopyTopic),
     Move(move_replicas::MoveReplicas),
     MoveDir(move_dir::MoveDir),
     ElectLeaders(ElectLeaders),
@@ -246,6 +248,7 @@ impl Topic {
             TopicCommand::Alter(command) => block_on(command.run()),
             TopicCommand::Delete(command) => block_on(command.run()),
             TopicCommand::DeleteRecords(command) => block_on(command.run()),
+            TopicCommand::Copy(command) => block_on(Box::pin(command.run())),
             TopicCommand::Move(command) => block_on(command.run()),
             TopicCommand::MoveDir(command) => block_on(command.run()),
             TopicCommand::ElectLeaders(command) => block_on(command.run()),

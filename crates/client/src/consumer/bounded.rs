@@ -47,6 +47,32 @@ impl BoundedRead {
         Ok(read)
     }
 
+    /// Lets the read of each partition end before `position`, if its end is not earlier. A time stands for the first
+    /// record that has this timestamp or a later one.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the ends stay.
+    pub async fn end_before(&mut self, consumer: &Consumer, position: StartAt) -> Result<(), ConsumeError> {
+        let client = &consumer.shared.client;
+        let at = |position| {
+            let partitions = consumer.positions().into_iter().filter(|(id, _, _)| self.ends.contains_key(id));
+            partitions.filter_map(|(id, topic, _)| StartPoint::find(&client.image(), id, &topic, position)).collect()
+        };
+        let asked: [Vec<StartPoint>; 2] = [at(position), at(StartAt::End)];
+        let mut ends = self.ends.clone();
+        for asked in &asked {
+            let found =
+                start::find_each_position(client, IsolationLevel::ReadUncommitted, asked, Retries::UntilTimeout).await;
+            for (asked, found) in asked.iter().zip(found) {
+                let (end, found) = (ends.entry(asked.id()).or_default(), found?.offset);
+                *end = Some(end.map_or(found, |end| end.min(found)));
+            }
+        }
+        self.ends = ends;
+        Ok(())
+    }
+
     /// Returns whether all partitions are read to their ends. Call this before each poll. Fails after the
     /// [`StallTimeout`].
     ///

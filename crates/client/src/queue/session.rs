@@ -130,7 +130,7 @@ mod tests {
     async fn locked_records_are_kept_beyond_the_share() {
         let [fetched, decoded] = [1 << 20; 2].map(|bytes| FairBytes::new(bytes).share(ShareOwner::Address(None)));
         let full = fetched.charge(1 << 20);
-        let memory = ReadMemory::new(fetched, decoded);
+        let memory = ReadMemory::new(fetched, decoded, std::sync::Arc::new(|_| Ok(())));
         let partitions = vec![v1::AcquiredPartition { records: vec![0; 1 << 20].into(), ..Default::default() }];
         let result = Some(v1::share_response::Result::Fetched(v1::ShareFetched { partitions, withheld_bytes: 0 }));
         let kept = admit(v1::ShareResponse { result, ..Default::default() }, memory.clone()).await.unwrap();

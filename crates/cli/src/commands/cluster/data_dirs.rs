@@ -14,6 +14,7 @@ use super::stalls::{OBSTACLE_TIMEOUT, PROGRESS_TIMEOUT};
 use crate::args::ConnectArgs;
 use crate::failure::{Failure, Outcome};
 use crate::output::{format_bytes, format_duration, print_line, print_message};
+use crate::progress::Status;
 
 /// The interval at which `empty-dir` checks its progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -98,6 +99,7 @@ impl EmptyDir {
 async fn move_all_logs(admin: &Admin, broker: BrokerId, path: &Path) -> Outcome {
     let mut requested = BTreeSet::new();
     let mut progress = ((0, 0), Instant::now());
+    let mut status = Status::new();
     loop {
         let (source, others) = split_off(admin.data_dirs(broker).await?, path)?;
         if source.log_count == 0 {
@@ -132,6 +134,7 @@ async fn move_all_logs(admin: &Admin, broker: BrokerId, path: &Path) -> Outcome 
                 format_duration(timeout)
             )));
         }
+        status.set(|| format!("{} log(s) are left in {}", source.log_count, path.display()));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -13,6 +13,7 @@ use crate::commands::consume::now;
 use crate::commands::explain::{explain_and_probe, findings_text, headline, is_healthy, print_warnings};
 use crate::failure::{Failure, Outcome};
 use crate::output::print_line;
+use crate::progress::Status;
 
 /// The interval at which the cluster is asked again.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,6 +55,7 @@ impl Health {
         let began = Instant::now();
         let is_late = || began.elapsed() >= self.connect.timeout;
         let mut last: Option<Explanation> = None;
+        let mut status = Status::new();
         loop {
             match explain_and_probe(client, Subject::Cluster).await {
                 Ok(explanation) => {
@@ -63,6 +65,7 @@ impl Health {
                         }
                     }
                     if self.wait && is_healthy(&explanation) {
+                        drop(status);
                         return if self.watch { Ok(()) } else { report(&explanation) };
                     }
                     last = Some(explanation);
@@ -72,10 +75,17 @@ impl Health {
                 Err(error) => return Err(error.into()),
             }
             if self.wait && is_late() {
+                drop(status);
                 let pending = || Err(Failure::unreachable("timed out waiting for a broker to report cluster health"));
                 return last.as_ref().map_or_else(pending, report);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+            if !self.watch {
+                let cause = last.as_ref().and_then(|last| last.findings.first()).map(headline);
+                status.set(|| {
+                    format!("waiting: {}", cause.as_deref().unwrap_or("no broker reports the cluster's health"))
+                });
+            }
         }
     }
 }

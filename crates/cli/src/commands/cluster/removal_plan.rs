@@ -10,6 +10,7 @@ use super::space::check_space;
 use super::stalls::{OBSTACLE_TIMEOUT, name_some};
 use crate::failure::{Failure, Outcome};
 use crate::output::{join_or_dash, print_line};
+use crate::progress::Status;
 
 const REPLAN_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -27,6 +28,7 @@ pub async fn plan_removal(admin: &Admin, broker: BrokerId, shows: bool) -> Outco
 /// broker takes. Fails if the broker is not drained any more.
 pub async fn replan_removal(admin: &Admin, broker: BrokerId) -> Outcome<Vec<ReplicaMove>> {
     let deadline = Instant::now() + OBSTACLE_TIMEOUT;
+    let mut status = Status::new();
     loop {
         if find_drained_broker(admin, broker).await?.is_none() {
             return Ok(Vec::new());
@@ -36,6 +38,7 @@ pub async fn replan_removal(admin: &Admin, broker: BrokerId) -> Outcome<Vec<Repl
             Ok(plan) if !plan.impossible.is_empty() && Instant::now() < deadline => {}
             plan => return check_plan(admin, broker, plan?).await,
         }
+        status.set(|| format!("waiting for a broker that can take the replicas of broker {broker}"));
         tokio::time::sleep(REPLAN_INTERVAL).await;
     }
 }

@@ -9,12 +9,12 @@ use highwater_types::words::count;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::progress::Progress;
 use super::{join_lines, select_topics};
 use crate::args::ConnectArgs;
 use crate::completion;
 use crate::failure::{Failure, Outcome};
 use crate::output::{OutputArgs, OutputFormat, format_bytes, format_rate};
+use crate::progress::Progress;
 
 /// The number of partitions that are compared concurrently.
 const CONCURRENT_PARTITIONS: usize = 4;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use highwater_client::{Admin, ErrorCode, MirrorStatus, MirrorTopicState, MirrorTopicStatus};
 use tokio::time::{Instant, sleep};
 
-use super::progress::Progress;
 use super::status::{copied_offsets, describe_stop, format_percent};
 use super::{join_lines, wait_unless_interrupted};
 use crate::failure::{Failure, Outcome};
 use crate::output::{format_rate, format_thousands};
+use crate::progress::Progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A topic that gets records all the time keeps up if its lag stays within this.

@@ -39,11 +39,11 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Records the status of a line. Lines come in their order.
+    /// Records the status of a line. Lines come in their order, and those without a record are left out.
     pub fn record(&mut self, line: u64, status: LineStatus) {
         self.written += u64::from(status == LineStatus::Written);
         match self.ranges.last_mut() {
-            Some(range) if range.status == status && range.last + 1 == line => range.last = line,
+            Some(range) if range.status == status => range.last = line,
             _ => self.ranges.push(LineRange { first: line, last: line, status }),
         }
     }

@@ -34,6 +34,7 @@ use crate::args::{ConnectArgs, parse_seconds, report_connection_loss, run_until_
 use crate::completion;
 use crate::failure::{Failure, Outcome};
 use crate::output::{format_thousands, print_message};
+use crate::terminal_text::guard_stdout;
 
 /// The exit code that rejects a record: EX_DATAERR of sysexits.h.
 const EXIT_REJECT: i32 = 65;
@@ -376,7 +377,7 @@ impl<'a> WorkRun<'a> {
 
     /// Prints a record. It leaves this process before it is accepted, so that `kill -9` loses nothing.
     fn print(&self, delivery: &QueueDelivery) -> Outcome {
-        let mut out = std::io::stdout().lock();
+        let mut out = guard_stdout(std::io::stdout().lock());
         self.args.format.write(&mut out, &DecodedRecord::plain(delivery.record()))?;
         Ok(out.flush()?)
     }

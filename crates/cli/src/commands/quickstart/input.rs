@@ -1,13 +1,12 @@
 //! The input of the quick start: lines of text, some with a key.
 
-use std::io::Read as _;
 use std::path::Path;
 
 use bytes::Bytes;
-use flate2::read::GzDecoder;
-use highwater_record_tools::key_from_field;
 
+use crate::commands::produce::key_in;
 use crate::failure::{Failure, Outcome};
+use crate::input::{self, BlankLines, Item, Lines, Source};
 
 /// The flights that left New York in January 2013, as compressed JSON lines. `data/README.md` names their source.
 const FLIGHTS: &[u8] = include_bytes!("../../../data/flights-2013-01.jsonl.gz");
@@ -30,32 +29,27 @@ impl Input {
     /// Returns the flights that come with the program. The keys are in the field `tailnum`, unless `key_field` names
     /// another one.
     pub fn flights(key_field: Option<&str>) -> Outcome<Self> {
-        let mut text = Vec::new();
-        let read = GzDecoder::new(FLIGHTS).read_to_end(&mut text);
-        read.map_err(|error| Failure::failed(format!("the built-in data set is corrupt: {error}")))?;
         let key = Some(key_field.unwrap_or("tailnum"));
-        Self::new("flights from New York, January 2013".to_owned(), "flights", Bytes::from(text), key)
+        Self::new("flights from New York, January 2013".to_owned(), "flights", Box::new(FLIGHTS), key)
     }
 
     pub fn from_file(path: &Path, key_field: Option<&str>) -> Outcome<Self> {
-        let name = path.display().to_string();
-        let text = std::fs::read(path).map_err(|error| Failure::usage(format!("can't read {name}: {error}")))?;
-        Self::new(name, "quickstart", Bytes::from(text), key_field)
+        let (source, name) = input::open(Some(path)).map_err(Failure::usage)?;
+        Self::new(name, "quickstart", source, key_field)
     }
 
-    fn new(name: String, topic: &str, text: Bytes, key_field: Option<&str>) -> Outcome<Self> {
-        let mut records = Vec::new();
-        let mut start = 0;
-        for (index, end) in line_ends(&text).enumerate() {
-            let value = text.slice(start..end);
-            start = end + 1;
-            let key = match key_field {
-                None => None,
-                Some(field) => key_from_field(&value, field)
-                    .map_err(|why| Failure::usage(format!("{name}, line {}: {why}", index + 1)))?,
-            };
-            records.push(InputRecord { key, value });
-        }
+    fn new(name: String, topic: &str, source: Source, key_field: Option<&str>) -> Outcome<Self> {
+        let source = input::decode(source).map_err(|error| Failure::usage(format!("can't read {name}: {error}")))?;
+        let blanks = if key_field.is_some() { BlankLines::Skipped } else { BlankLines::Records };
+        let record = |(line, value): Item| {
+            let key = key_field
+                .map(|field| key_in(&value, field))
+                .transpose()
+                .map_err(|why| format!("line {line}: {why}"))?;
+            Ok(InputRecord { key: key.flatten(), value })
+        };
+        let records: Result<Vec<_>, String> = Lines::text(source, blanks).map(|line| record(line?)).collect();
+        let records = records.map_err(|why| Failure::usage(format!("{name}, {why}")))?;
         if records.is_empty() {
             return Err(Failure::usage(format!("{name} is empty; specify a file with at least one line")));
         }
@@ -66,12 +60,6 @@ impl Input {
         let size = |record: &InputRecord| record.value.len() + record.key.as_ref().map_or(0, Bytes::len);
         self.records.iter().map(|record| size(record) as u64).sum()
     }
-}
-
-/// Returns the position of each line's end. The last line may lack a line end.
-fn line_ends(text: &Bytes) -> impl Iterator<Item = usize> {
-    let ends = text.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at);
-    ends.chain(text.last().is_some_and(|last| *last != b'\n').then_some(text.len()))
 }
 
 #[cfg(test)]
@@ -88,7 +76,7 @@ mod tests {
     }
 
     fn input(text: &'static str, key: Option<&str>) -> Outcome<Input> {
-        Input::new("x".into(), "t", Bytes::from_static(text.as_bytes()), key)
+        Input::new("x".into(), "t", Box::new(text.as_bytes()), key)
     }
 
     #[test]

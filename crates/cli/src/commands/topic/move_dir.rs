@@ -11,6 +11,7 @@ use crate::args::ConnectArgs;
 use crate::commands::cluster::OBSTACLE_TIMEOUT;
 use crate::failure::{Failure, Outcome};
 use crate::output::print_line;
+use crate::progress::Status;
 
 /// The interval at which the command checks whether the replica has moved.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -53,6 +54,7 @@ impl MoveDir {
         let partition = PartitionId::new(self.partition);
         admin.move_log(broker, TopicPartition::new(topic, partition), &self.to).await?;
         let mut seen_at = Instant::now();
+        let mut status = Status::new();
         loop {
             let mut locations = admin.replica_locations(topic).await?;
             locations.retain(|location| location.broker == broker && location.partition == partition);
@@ -68,6 +70,7 @@ impl MoveDir {
             }
             match progress(&locations, Path::new(to)) {
                 MoveProgress::Arrived => {
+                    drop(status);
                     return print_line(format!("{name}/{partition} of broker {broker} is in {to}"));
                 }
                 MoveProgress::GivenUp => {
@@ -75,8 +78,9 @@ impl MoveDir {
                         "{name}/{partition} of broker {broker} was not moved; check the broker's log"
                     )));
                 }
-                MoveProgress::OnItsWay => tokio::time::sleep(POLL_INTERVAL).await,
+                MoveProgress::OnItsWay => status.set(|| format!("copying {name}/{partition} to {to}")),
             }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
