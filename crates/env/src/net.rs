@@ -223,9 +223,32 @@ impl Net for TcpNet {
         Ok(Box::new(TcpListener(listener, port)))
     }
     async fn connect(&self, host: &str, port: u16) -> io::Result<BoxedIo> {
-        let stream = tokio::net::TcpStream::connect(&*look_up(host, port).await?).await?;
+        let stream = connect_to_any(look_up(host, port).await?, tokio::net::TcpStream::connect).await?;
         stream.set_nodelay(true)?;
         Ok(BoxedIo::new(stream))
+    }
+}
+
+/// Returns the first connection to one of `addresses`. Each attempt begins once the one before it has failed, or has
+/// taken 250 ms (RFC 8305). So an address that drops packets does not hide the others.
+async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
+    addresses: Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> F,
+) -> io::Result<T> {
+    const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+    let (mut waiting, mut attempts) = (addresses.into_iter(), futures::stream::FuturesUnordered::new());
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+    loop {
+        attempts.extend(waiting.next().map(&connect));
+        tokio::select! {
+            biased;
+            ended = futures::StreamExt::next(&mut attempts) => match ended {
+                Some(Ok(connection)) => return Ok(connection),
+                Some(Err(error)) => failure = error,
+                None => return Err(failure),
+            },
+            () = tokio::time::sleep(ATTEMPT_DELAY), if waiting.len() > 0 => {}
+        }
     }
 }
 
@@ -336,6 +359,20 @@ fn connect_lazily(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_that_drops_packets_or_refuses_does_not_hide_the_next_one() {
+        let connect = async |address: SocketAddr| match address.port() {
+            1 => std::future::pending().await,
+            2 => Err(io::ErrorKind::ConnectionRefused.into()),
+            port => Ok(port),
+        };
+        let any =
+            |ports: &[u16]| connect_to_any(ports.iter().map(|port| ([127, 0, 0, 1], *port).into()).collect(), connect);
+        let began = tokio::time::Instant::now();
+        assert_eq!((any(&[1, 2, 3, 4]).await.unwrap(), began.elapsed().as_millis()), (3, 250));
+        assert_eq!(any(&[2, 2]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    }
 
     #[test]
     fn a_broker_can_register_only_a_host_for_which_its_certificate_is_valid() {
