@@ -70,7 +70,7 @@ pub(crate) struct Peer {
     network: Network,
     target: u64,
     node: ControllerNode,
-    /// The last AppendEntries call got no response.
+    /// The last call with entries or a snapshot got no response.
     has_failed: bool,
     /// The snapshot whose transfer was interrupted.
     snapshot: Option<OutgoingSnapshot>,
@@ -96,7 +96,24 @@ impl Peer {
         })
     }
 
+    /// Sends an empty call if the last one has failed. Otherwise megabytes would be encoded with each heartbeat, for as
+    /// long as the controller is down.
+    async fn check_after_failure(&mut self, vote: Vote) -> Result<(), RpcError> {
+        if self.has_failed {
+            let empty = AppendEntriesRequest::<TypeConfig> {
+                vote,
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: None,
+            };
+            let _: AppendResponse = self.send(Method::AppendEntries, RPCTypes::AppendEntries, empty).await?;
+            self.has_failed = false;
+        }
+        Ok(())
+    }
+
     async fn send_snapshot(&mut self, vote: Vote, snapshot: &Snapshot) -> Result<Vote, RpcError> {
+        self.check_after_failure(vote).await?;
         let header = SnapshotHeader::of(snapshot);
         let interrupted = self.snapshot.take().filter(|outgoing| outgoing.header == header);
         let mut outgoing = interrupted.unwrap_or_else(|| OutgoingSnapshot::new(header));
@@ -108,7 +125,7 @@ impl Peer {
                 Ok(Ok(_)) => outgoing.advance(),
                 Ok(Err(ChunkError::SnapshotMismatch { .. })) => outgoing.rewind(),
                 Err(error) => {
-                    self.snapshot = Some(outgoing);
+                    (self.snapshot, self.has_failed) = (Some(outgoing), true);
                     return Err(error);
                 }
             }
@@ -124,16 +141,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RpcError> {
-        // Otherwise megabytes would be encoded with each heartbeat, for as long as the controller is down.
-        if self.has_failed && !request.entries.is_empty() {
-            let vote = request.vote;
-            let empty = AppendEntriesRequest::<TypeConfig> {
-                vote,
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: None,
-            };
-            let _: AppendResponse = self.send(Method::AppendEntries, RPCTypes::AppendEntries, empty).await?;
+        if !request.entries.is_empty() {
+            self.check_after_failure(request.vote).await?;
         }
         let (previous, last) = (request.prev_log_id, request.last_log_id());
         let response = self.send(Method::AppendEntries, RPCTypes::AppendEntries, request).await;

@@ -13,7 +13,7 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 const NAME: &str = "reserve";
 /// The size of the reserve. It is enough for eight starts on a full disk.
 const RESERVE_BYTES: u64 = 8 << 20;
-/// The bytes that are released at a time. sled writes at most 512 KiB at a time.
+/// The bytes that are released at a time.
 const PART_BYTES: u64 = 1 << 20;
 /// The reserve is filled up again once the disk has this many free bytes.
 const FREE_BYTES_PLENTY: u64 = 8 * RESERVE_BYTES;
@@ -29,13 +29,15 @@ impl Reserve {
         Self { path: directory.join(NAME) }
     }
 
-    /// Releases a part of the reserve if the disk is almost full. Fills the reserve up again if there is plenty
-    /// of space.
-    pub(super) fn adjust(&self) {
+    /// Releases parts of the reserve until the disk has room for a write of `bytes`. Fills the reserve up again if
+    /// there is plenty of space.
+    pub(super) fn adjust(&self, bytes: u64) {
         let Ok(disk) = self.path.parent().map_or(Err(rustix::io::Errno::NOENT), statvfs) else { return };
         let available = disk.f_bavail.saturating_mul(disk.f_frsize);
-        if available < PART_BYTES {
-            self.release_part();
+        // sled writes a batch to its log, and may write its pages again.
+        let needed = PART_BYTES + 2 * bytes;
+        if available < needed {
+            (0..(needed - available).div_ceil(PART_BYTES)).all(|_| self.release_part());
         } else if available >= FREE_BYTES_PLENTY && self.length() < RESERVE_BYTES {
             // Some file systems can't reserve space. The controller then works without a reserve.
             if let Err(error) = self.fill() {

@@ -175,7 +175,8 @@ impl DatabaseThread {
         if ops.is_empty() {
             return Ok(());
         }
-        self.reserve.adjust();
+        let size = |op: &MetaOp| if let MetaOp::Put(_, value) = op { value.len() as u64 } else { 0 };
+        self.reserve.adjust(ops.iter().map(size).sum());
         let result = self.combine(ops).and_then(|batch| self.db.apply_batch(batch));
         result.map_err(|error| self.fail(&describe(&error)))
     }

@@ -100,7 +100,7 @@ impl DatabaseThread {
         let db = open_sled(directory, &reserve)?;
         let file = File::open(directory.join(DATABASE)).map_err(failed)?;
         sync_entries(directory).and_then(|()| sync_path(directory)).map_err(failed)?;
-        reserve.adjust();
+        reserve.adjust(0);
         let seal = db.get(SEAL_KEY).map_err(|error| corrupt(&error))?;
         Ok(Self {
             db,
