@@ -48,6 +48,8 @@ class Log:
     overrides: dict = field(default_factory=dict)
     # The number of fetches that were served.
     fetches: int = 0
+    # A fetch that waits for less gets no records, as from the tiered storage of Kafka 3.7.
+    read_ms: int = 0
 
     def add(self, offset, count=1, **options):
         """Appends a batch with the options of `wire.batch`. Its records have its first offset as key and value."""
@@ -75,6 +77,8 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
         self.cluster_id, self.logs, self.connections = "scripted", {}, set()
         # The ids of groups without offsets, and how many of them each OffsetFetch has asked for.
         self.groups, self.offset_fetches = [], []
+        # The name of each request's API.
+        self.requests = []
         # If this is set, each fetch gets a response without records that asks for this pause.
         self.throttle_ms = 0
         # A function that changes the frame of each response to Fetch, including its length.
@@ -109,6 +113,7 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
             request = wire.Decoder(frame[10 + client_id_size + len(tags) :], version, is_flexible).struct(
                 schema["fields"]
             )
+            self.requests.append(name)
             body = getattr(self, name)(request)
         schema = wire.schema(f"{name}Response")
         response = (
@@ -205,7 +210,7 @@ class ScriptedSource(socketserver.ThreadingTCPServer):
             end, offset = log.end, asked["FetchOffset"]
             if offset < log.start:
                 return {"ErrorCode": OFFSET_OUT_OF_RANGE, "HighWatermark": -1}
-            records = b"" if throttle_ms else log.read(offset)
+            records = b"" if throttle_ms or request["MaxWaitMs"] < log.read_ms else log.read(offset)
             return {
                 "HighWatermark": end,
                 "LastStableOffset": end,

@@ -339,3 +339,25 @@ def test_a_group_without_copied_offsets_waits_for_an_unreachable_source(source, 
         assert "fail-over" in mirror.until_group(group, "waiting")["reason"]
         mirror.point_at(source.kafka)
         assert until_seen(new, 3) == [7, 8, 9]
+
+
+def test_a_group_does_not_wait_for_a_topic_that_the_source_has_deleted(source, cluster, mirror, topic):
+    group, gone = mirror.named("billing"), create_topic(source, mirror.named("gone"))
+    write(source, gone, range(2))
+    committed(source, group, topic, 7)
+    committed(source, group, gone, 1)
+    until_offset(cluster, group, gone, 1)
+    source.command("topic", "delete", gone, "--yes")
+    mirror.until_stopped(gone)
+    with member(ConfluentMember, cluster, group, topic) as new:
+        assert until_seen(new, 3) == [7, 8, 9]
+
+
+def test_a_group_does_not_wait_for_one_of_its_name_that_reads_other_topics(source, cluster, mirror, topic):
+    group, other = mirror.named("billing"), create_topic(source, "not-mirrored")
+    write(source, other, range(2))
+    committed(source, group, other, 1)
+    with member(ConfluentMember, source, group, other) as old:
+        until_seen(old, 1)
+        with member(ConfluentMember, cluster, group, topic) as new:
+            assert until_seen(new, 10) == list(range(10))

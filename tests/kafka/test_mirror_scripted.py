@@ -17,6 +17,7 @@ from mirrors import Mirror, call_leader, copied_to, create_topic, fetched_batche
 from scripted_source import Log, ScriptedSource
 
 COMPACTED = {"cleanup.policy": "compact"}
+TOPIC_AUTHORIZATION_FAILED = 29
 GZIP, TRANSACTIONAL, CONTROL = 0x01, 0x10, 0x20
 # The key and the value of a transaction marker.
 COMMIT = {"attributes": TRANSACTIONAL | CONTROL, "key": struct.pack(">hh", 0, 1), "value": struct.pack(">hi", 0, 0)}
@@ -393,3 +394,41 @@ def test_an_unsupported_config_stops_a_cut_over_until_it_is_accepted(source, mir
     assert "cleanup.policy=archive" in mirror.run("create", "--wait")
     assert "cleanup.policy=archive" in mirror.rejection("cut-over", "--no-fence")
     mirror.run("cut-over", "--no-fence", "--accept-loss")
+
+
+def test_a_slow_tier_at_the_source_is_waited_for(source, mirror):
+    topic, log = new_log(source, mirror, read_ms=900)
+    log.add(0, 3)
+    mirror.run("create")
+    mirror.until_copied(topic, 3)
+    source.disconnect()
+    log.add(3)
+    mirror.until_copied(topic, 4)
+
+
+def test_partitions_that_keep_failing_share_their_look_ups(source, mirror):
+    logs = dict(new_log(source, mirror, suffix=n) for n in range(60))
+    for log in logs.values():
+        log.add(0)
+    mirror.run("create", "--wait")
+    source.requests.clear()
+    for log in logs.values():
+        log.overrides = {"ErrorCode": TOPIC_AUTHORIZATION_FAILED, "Records": b""}
+    until("each partition is checked three times", lambda: source.requests.count("Fetch") >= 180)
+    assert source.requests.count("OffsetForLeaderEpoch") < 60
+    for log in logs.values():
+        log.overrides = {}
+        log.add(1)
+    for topic in logs:
+        mirror.until_copied(topic, 2)
+
+
+def test_records_that_kafka_streams_has_purged_are_not_missed(source, mirror):
+    topic, log = new_log(source, mirror, suffix="by-key-repartition", configs={"retention.ms": "-1"})
+    log.add(0, 5)
+    mirror.run("create", "--wait")
+    later = Log(start=20, topic_id=log.topic_id, configs=log.configs)
+    later.add(20)
+    source.logs[topic] = later
+    mirror.until_copied(topic, 21)
+    assert mirror.topic(topic)["missed_records"] is None

@@ -25,6 +25,8 @@ struct SourceFile {
 #[serde(deny_unknown_fields)]
 struct TlsSection {
     ca: Option<PathBuf>,
+    /// The certificates of all brokers, instead of a CA.
+    pinned: Option<PathBuf>,
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
 }
@@ -77,7 +79,7 @@ impl SourceDirectory for SourceFiles {
 
 /// Returns `known` if no file has changed.
 fn load(path: &Path, known: Option<Loaded>) -> Result<Loaded, String> {
-    let text = std::fs::read_to_string(path)
+    let text = highwater_text_file::read(path)
         .map_err(|error| format!("the file of the mirror's source can't be read: {error}"))?;
     // The whole error would quote the line, which may have the password.
     let SourceFile { bootstrap, tls, sasl } = toml::from_str(&text).map_err(|error: toml::de::Error| {
@@ -99,19 +101,24 @@ fn load(path: &Path, known: Option<Loaded>) -> Result<Loaded, String> {
     let sasl = sasl.map(|SaslSection { mechanism, user, password, password_file, .. }| {
         let password = match (password, resolve(password_file)?) {
             (Some(password), None) => password,
-            (None, Some((_, content))) => String::from_utf8_lossy(&content).trim_end_matches(['\r', '\n']).to_owned(),
+            (None, Some((_, content))) => {
+                highwater_text_file::first_line(&content[..]).map_err(|error| format!("password_file: {error}"))?
+            }
             _ => return Err("[sasl] needs either password or password_file".to_owned()),
         };
         Ok(Sasl { mechanism: mechanism.parse::<SaslMechanism>()?, user, password })
     });
     let sasl = sasl.transpose()?;
-    let tls = tls.map(|TlsSection { ca, certificate, key }| {
+    let tls = tls.map(|TlsSection { ca, pinned, certificate, key }| {
         let own = match (resolve(certificate)?, resolve(key)?) {
             (Some((certificate, _)), Some((key, _))) => Some(CertificateFiles { certificate, key }),
             (None, None) => None,
             _ => return Err("[tls] needs both certificate and key, or neither".to_owned()),
         };
-        Ok(ClientTls { ca: resolve(ca)?.map(|(ca, _)| ca), own })
+        if ca.is_some() && pinned.is_some() {
+            return Err("[tls] can have ca or pinned, but not both".to_owned());
+        }
+        Ok((ClientTls { ca: resolve(ca)?.map(|(ca, _)| ca), own }, resolve(pinned)?))
     });
     let tls = tls.transpose()?;
     if let Some(known) = known.filter(|(before, _)| *before == contents) {
@@ -124,7 +131,13 @@ fn load(path: &Path, known: Option<Loaded>) -> Result<Loaded, String> {
         return Err("bootstrap needs at least one address, such as \"kafka-1:9092\"".to_owned());
     }
     let mut net: Arc<dyn Net> = match tls {
-        Some(tls) => Arc::new(TlsNet::client(Arc::new(TcpNet), tls).map_err(|error| error.to_string())?),
+        Some((tls, pinned)) => {
+            let net = match pinned {
+                Some((pinned, _)) => TlsNet::pinned_client(Arc::new(TcpNet), &pinned, tls.own.as_ref()),
+                None => TlsNet::client(Arc::new(TcpNet), tls),
+            };
+            Arc::new(net.map_err(|error| error.to_string())?)
+        }
         None => Arc::new(TcpNet),
     };
     if !allows_plaintext && sasl.as_ref().is_some_and(|sasl| sasl.mechanism == SaslMechanism::Plain) {

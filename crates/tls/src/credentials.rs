@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::danger::ClientCertVerifier;
@@ -13,6 +14,7 @@ use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use crate::config::{CertificateFiles, ClientTls};
 use crate::files::{Contents, TlsFileError};
 use crate::own_certificate::OwnCertificate;
+use crate::pinned::Pinned;
 use crate::reload::Source;
 use crate::revocation::RevocationLists;
 
@@ -56,6 +58,16 @@ pub(crate) fn own_paths(own: &CertificateFiles) -> impl Iterator<Item = &Path> {
 pub(crate) fn web_client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, TlsFileError> {
     let cas = ca.map_or_else(system_cas, |ca| Ok(Contents::read([ca])?.cas(ca)?.roots))?;
     client_config(None, cas, &RevocationLists::default(), HTTP1)
+}
+
+/// Returns the configuration of a client of servers that have one of the certificates in the file `pinned`.
+pub(crate) fn pinned_client_config(
+    pinned: &Path,
+    own: Option<&CertificateFiles>,
+) -> Result<Arc<ClientConfig>, TlsFileError> {
+    let files = Contents::read(own.into_iter().flat_map(own_paths).chain([pinned]))?;
+    let own = own.map(|own| OwnCertificate::load(&files, own)).transpose()?;
+    Ok(client_config_with(own.as_ref(), Arc::new(Pinned::load(&files, pinned)?), HTTP2))
 }
 
 fn system_cas() -> Result<Arc<RootCertStore>, TlsFileError> {
@@ -133,9 +145,17 @@ pub(crate) fn client_config(
     revoked: &RevocationLists,
     protocol: &[u8],
 ) -> Result<Arc<ClientConfig>, TlsFileError> {
-    let verifier = server_verifier(cas, revoked)?;
+    Ok(client_config_with(own, server_verifier(cas, revoked)?, protocol))
+}
+
+fn client_config_with(
+    own: Option<&OwnCertificate>,
+    verifier: Arc<dyn ServerCertVerifier>,
+    protocol: &[u8],
+) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let builder = builder.expect("the provider supports TLS 1.2 and 1.3").with_webpki_verifier(verifier);
+    let builder = builder.expect("the provider supports TLS 1.2 and 1.3");
+    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = match own {
         Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&own.key)))),
         None => builder.with_no_client_auth(),
@@ -143,5 +163,5 @@ pub(crate) fn client_config(
     config.alpn_protocols = vec![protocol.to_vec()];
     config.resumption = Resumption::disabled();
     config.max_fragment_size = Some(RECORD_HEADER_BYTES + RECORD_BYTES);
-    Ok(Arc::new(config))
+    Arc::new(config)
 }

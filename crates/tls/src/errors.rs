@@ -142,6 +142,7 @@ pub(crate) fn describe(problem: &CertificateError) -> String {
             "is that of a CA, which can't identify a server or a client; issue one with basicConstraints=CA:FALSE"
                 .to_owned()
         }
+        CertificateError::ApplicationVerificationFailure => "is not among the pinned certificates".to_owned(),
         other => format!("can't be used: {other}"),
     }
 }

@@ -26,6 +26,7 @@ pub mod fuzzing;
 mod handshake;
 mod net;
 mod own_certificate;
+mod pinned;
 mod reload;
 mod revocation;
 mod seen_nodes;

@@ -12,9 +12,9 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::config::{ClientTls, ClusterTlsMode, ServerTls};
+use crate::config::{CertificateFiles, ClientTls, ClusterTlsMode, ServerTls};
 use crate::connection::LazyConnection;
-use crate::credentials::web_client_config;
+use crate::credentials::{pinned_client_config, web_client_config};
 use crate::files::TlsFileError;
 use crate::handshake::{self, Acceptor, ConnectError};
 use crate::reload::{Credentials, ReloadOutcome};
@@ -31,8 +31,8 @@ pub struct TlsNet {
 enum Process {
     Server(Arc<Credentials<ServerTls>>),
     Client(Credentials<ClientTls>),
-    /// A client of web servers.
-    Web(Arc<ClientConfig>),
+    /// A client that never reloads its files.
+    Fixed(Arc<ClientConfig>),
 }
 
 impl TlsNet {
@@ -50,7 +50,17 @@ impl TlsNet {
     /// `None`: of those that the operating system trusts, or that the environment variable `SSL_CERT_FILE` names. Reads
     /// their certificates, so call it where a thread may block.
     pub fn web_client(net: Arc<dyn Net>, ca: Option<&Path>) -> Result<Self, TlsFileError> {
-        Ok(Self { net, process: Process::Web(web_client_config(ca)?) })
+        Ok(Self { net, process: Process::Fixed(web_client_config(ca)?) })
+    }
+
+    /// Returns a network that connects only to servers with one of the certificates in the file `pinned`, whatever
+    /// their names and issuers are. Reads the files, so call it where a thread may block.
+    pub fn pinned_client(
+        net: Arc<dyn Net>,
+        pinned: &Path,
+        own: Option<&CertificateFiles>,
+    ) -> Result<Self, TlsFileError> {
+        Ok(Self { net, process: Process::Fixed(pinned_client_config(pinned, own)?) })
     }
 
     /// Reads all files again, and validates them together. New connections then use all of the new files, or none of
@@ -61,7 +71,7 @@ impl TlsNet {
         match &self.process {
             Process::Server(credentials) => credentials.reload(),
             Process::Client(credentials) => credentials.reload(),
-            Process::Web(_) => ReloadOutcome::Unchanged,
+            Process::Fixed(_) => ReloadOutcome::Unchanged,
         }
     }
 
@@ -70,7 +80,7 @@ impl TlsNet {
         match &self.process {
             Process::Server(credentials) => credentials.reload_error(),
             Process::Client(credentials) => credentials.reload_error(),
-            Process::Web(_) => None,
+            Process::Fixed(_) => None,
         }
     }
 }
@@ -147,11 +157,11 @@ impl Net for TlsNet {
         let io = self.net.connect(host, port).await?;
         let configs = match &self.process {
             Process::Server(credentials) => Some(credentials.subscribe()),
-            Process::Client(_) | Process::Web(_) => None,
+            Process::Client(_) | Process::Fixed(_) => None,
         };
         let (tls, mode) = match &self.process {
             Process::Client(servers) => (servers.current(), ClusterTlsMode::Require),
-            Process::Web(config) => (Arc::clone(config), ClusterTlsMode::Require),
+            Process::Fixed(config) => (Arc::clone(config), ClusterTlsMode::Require),
             Process::Server(credentials) => {
                 match (&credentials.current().to_nodes, credentials.source.cluster_mode()) {
                     (None, _) | (_, ClusterTlsMode::Off | ClusterTlsMode::Accept) => return Ok(io),
@@ -173,13 +183,13 @@ impl Net for TlsNet {
 
     fn encrypts(&self) -> bool {
         // A node can have a mode in which it connects without TLS.
-        matches!(self.process, Process::Client(_) | Process::Web(_))
+        matches!(self.process, Process::Client(_) | Process::Fixed(_))
     }
 
     fn certificates(&self) -> Vec<CertificateValidity> {
         match &self.process {
             Process::Server(credentials) => credentials.current().certificates.clone(),
-            Process::Client(_) | Process::Web(_) => Vec::new(),
+            Process::Client(_) | Process::Fixed(_) => Vec::new(),
         }
     }
 
@@ -189,7 +199,7 @@ impl Net for TlsNet {
                 let configs = credentials.current();
                 configs.seen_nodes.verify(&configs)
             }
-            Process::Client(_) | Process::Web(_) => Vec::new(),
+            Process::Client(_) | Process::Fixed(_) => Vec::new(),
         };
         TlsStatus { reload_error: self.reload_error(), peers }
     }

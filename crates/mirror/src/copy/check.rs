@@ -8,6 +8,7 @@
 //! clusters would have different records at 90 to 99.
 
 use std::hash::{Hash, Hasher};
+use std::ops::Range;
 use std::time::Duration;
 
 use highwater_metadata::EPOCHS_ABOVE_SOURCE;
@@ -26,6 +27,9 @@ const TAIL_RECORDS: usize = 16;
 const EMPTY_BATCHES_MAX: usize = 1000;
 /// The number of fetches without records after which there are none. A single one proves nothing.
 const EMPTY_FETCHES: usize = 3;
+/// The waits of further fetches for a record that must exist. Kafka before 3.8 cancels a read from tiered storage when
+/// the fetch's wait ends (KAFKA-15776).
+const TIER_WAITS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
 /// Fetches one batch.
 pub(crate) const ONE_BATCH: FetchOptions =
     FetchOptions { isolation: IsolationLevel::ReadUncommitted, max_bytes: 1, max_wait: Duration::from_millis(200) };
@@ -98,9 +102,11 @@ impl Tail {
 
 /// Compares the end of a partition that this broker leads with the source. The log's records of leader epochs below
 /// `first_mirrored_epoch` were written by this cluster's clients. `is_compacted`: the source may lack any record.
+/// The range is that of the source's log, in the leader epoch of `at`.
 pub(crate) async fn check(
     source: &Source,
     at: &SourcePartition,
+    Range { start: source_start, end: source_end }: Range<Offset>,
     partition: &MirrorHandle,
     first_mirrored_epoch: LeaderEpoch,
     is_compacted: bool,
@@ -119,8 +125,6 @@ pub(crate) async fn check(
             )));
         }
     }
-    let (source_start, source_end) =
-        tokio::try_join!(source.offset(at, Boundary::LogStart), source.offset(at, Boundary::LogEnd))?;
     if log_end < source_start {
         return Ok(Checked::StartsLater { log_end, source_start, source_end });
     }
@@ -160,7 +164,16 @@ async fn fetch_batch(
     from: Offset,
     is_compacted: bool,
 ) -> Result<Option<highwater_record::Batch>, Failure> {
-    match probe(source, at, from).await? {
+    let mut probed = probe(source, at, from).await?;
+    for max_wait in TIER_WAITS.into_iter().filter(|_| !is_compacted) {
+        if matches!(probed, Probed::NothingBelow(high_watermark) if from < high_watermark) {
+            let fetched = source.fetch_one(at, from, FetchOptions { max_wait, ..ONE_BATCH }).await?;
+            if !fetched.records.is_empty() {
+                probed = Probed::Records(fetched.records);
+            }
+        }
+    }
+    match probed {
         Probed::Records(mut records) => next_batch(&mut records)?.map(Some),
         Probed::NothingBelow(high_watermark) => (is_compacted && from < high_watermark).then_some(None),
     }

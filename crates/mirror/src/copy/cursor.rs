@@ -29,6 +29,11 @@ const EMPTY_RESPONSES_MAX: u32 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Unchecked,
+    /// The source has said where its log starts and ends, and the check is due.
+    Located {
+        start: Offset,
+        end: Offset,
+    },
     Copying,
     /// The source may have no record up to its high watermark.
     Unprobed,
@@ -37,7 +42,7 @@ pub(super) enum Phase {
         to: Offset,
         is_log_start: bool,
     },
-    /// A check or a probe is running.
+    /// A look-up, a check or a probe is running.
     Busy,
     /// The topic is being stopped.
     Halted,
@@ -54,6 +59,8 @@ pub(super) struct Cursor {
     /// Changes whenever the partition starts over, so that the results of earlier requests are ignored.
     pub ticket: u64,
     pub retry_at: Option<Instant>,
+    /// The failures since the last response to a fetch, or since the source has changed the leader.
+    pub failures: u32,
     /// When the partition last got records. Those that have waited longest come first in a fetch.
     pub served_in: u64,
     /// Since when the source's log has ended before this one.
@@ -61,7 +68,8 @@ pub(super) struct Cursor {
     pub is_deleting: bool,
     /// The timestamp of the last record that the log had at the check.
     pub last_timestamp: Option<TimestampMs>,
-    empty_responses: u32,
+    /// The responses in a row without records, although the source has some.
+    pub empty_responses: u32,
     pub progress: Arc<Mutex<Progress>>,
 }
 
@@ -88,6 +96,7 @@ impl Cursor {
             phase: Phase::Unchecked,
             ticket,
             retry_at: None,
+            failures: 0,
             served_in: 0,
             short_since: None,
             is_deleting: false,
@@ -104,6 +113,14 @@ impl Cursor {
     pub fn is_compacted(&self) -> bool {
         let config = self.topic.config();
         config.cleanup_policy.compacts() || config.was_compacted
+    }
+
+    /// Returns whether this is a repartition topic of Kafka Streams. It has no retention, and the application deletes
+    /// the records that it has processed, so nobody misses them.
+    pub fn is_purged_by_streams(&self) -> bool {
+        let config = self.topic.config();
+        self.topic.name.as_str().ends_with("-repartition")
+            && (config.retention_ms, config.retention_bytes) == (None, None)
     }
 
     pub fn position(&self) -> Result<MirrorPosition, Failure> {
@@ -155,6 +172,7 @@ impl Cursor {
             }
         }
         self.progress.lock().on_appended(fetched, position.log_end, position.last_stable, now)?;
+        self.failures = 0;
         Ok(position)
     }
 

@@ -1,19 +1,22 @@
 //! Takes the results of the copier's requests.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_kafka_client::{Connection, Metadata};
 use highwater_metadata::MirrorUpdate;
-use highwater_types::TopicPartition;
+use highwater_types::{Offset, TopicPartition};
 use tokio::time::{Instant, sleep};
 
 use super::cursor::{Cursor, Phase};
 use super::{Checked, Copier, Failure, Link, Probed};
-use crate::source::{Fetched, SourceError, SourcePartition};
+use crate::source::{FetchSession, Fetched, SourceError, SourcePartition};
 
 /// The pause after a failure, and the least time between two requests for metadata.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The number of a partition's failures in a row that another leader at the source may explain.
+const FAILURES_WITH_REFRESH: u32 = 4;
 /// The least time between two fetches that bring nothing, in case the source does not wait for records.
 const EMPTY_FETCH_INTERVAL: Duration = Duration::from_millis(10);
 /// The time for which the source's log must end too early before the topic stops. An outdated leader has a short log
@@ -24,6 +27,10 @@ const SHORT_LOG_PATIENCE: Duration = Duration::from_secs(10);
 pub(super) enum Event {
     Metadata(Result<Metadata, SourceError>),
     Opened(i32, Result<Connection, SourceError>),
+    Located {
+        tickets: Vec<(TopicPartition, u64)>,
+        ranges: Vec<Result<Range<Offset>, SourceError>>,
+    },
     Checked {
         tp: TopicPartition,
         ticket: u64,
@@ -37,6 +44,7 @@ pub(super) enum Event {
     Fetched {
         broker: i32,
         connection: Connection,
+        session: Box<FetchSession>,
         sent_at: Instant,
         /// The fetch has left out partitions that were about to be ready.
         is_partial: bool,
@@ -66,12 +74,22 @@ impl Copier {
                 self.route();
             }
             Event::Opened(broker, Ok(connection)) => {
-                _ = self.links.insert(broker, Link::Idle { connection, not_before: Instant::now() })
+                self.links
+                    .insert(broker, Link::Idle { connection, session: Box::default(), not_before: Instant::now() });
             }
             Event::Opened(broker, Err(error)) | Event::Fetched { broker, fetched: Err(error), .. } => {
                 self.links.insert(broker, Link::Failed { until: Instant::now() + self.source_pause() });
                 self.start_over_at(broker, Some(&error.message));
                 self.refresh_soon();
+            }
+            Event::Located { tickets, ranges } => {
+                for ((tp, ticket), range) in tickets.into_iter().zip(ranges) {
+                    self.step(tp, ticket, |cursor| {
+                        let Range { start, end } = range?;
+                        cursor.phase = Phase::Located { start, end };
+                        Ok(())
+                    });
+                }
             }
             Event::Checked { tp, ticket, checked } => {
                 self.checks -= 1;
@@ -87,7 +105,7 @@ impl Copier {
                     Ok(())
                 });
             }
-            Event::Fetched { broker, connection, sent_at, is_partial, tickets, fetched: Ok(fetched) } => {
+            Event::Fetched { broker, connection, session, sent_at, is_partial, tickets, fetched: Ok(fetched) } => {
                 let throttled_until = Instant::now() + fetched.throttle;
                 let interval = match self.on_fetched(tickets, fetched) {
                     Yield::Nothing => EMPTY_FETCH_INTERVAL,
@@ -96,7 +114,7 @@ impl Copier {
                     Yield::All | Yield::Part => Duration::ZERO,
                 };
                 let not_before = throttled_until.max(sent_at + interval);
-                self.links.insert(broker, Link::Idle { connection, not_before });
+                self.links.insert(broker, Link::Idle { connection, session, not_before });
             }
             Event::Deleted(tp) => self.cursors.get_mut(&tp).into_iter().for_each(|cursor| cursor.is_deleting = false),
             Event::Stopped => {}
@@ -159,6 +177,7 @@ impl Copier {
             let is_asked_for = metadata.topics.contains_key(cursor.topic.name.as_str());
             if at.as_ref().ok() != cursor.at.as_ref() || at.is_err() {
                 cursor.at = at.as_ref().ok().cloned();
+                (cursor.failures, cursor.retry_at) = (0, None);
                 changed.push((*tp, at.err().filter(|_| is_asked_for)));
             }
         }
@@ -206,10 +225,15 @@ impl Copier {
     pub(super) fn fail(&mut self, tp: TopicPartition, failure: Failure) -> Option<Instant> {
         let (Failure::Retry(problem) | Failure::Stop(problem)) = &failure;
         self.start_over(tp, Some(problem));
-        self.refresh_soon();
+        let failures = self.cursors.get(&tp)?.failures;
+        if failures < FAILURES_WITH_REFRESH {
+            self.refresh_soon();
+        }
+        let retry_at = self.started_at + retry_time(self.started_at.elapsed(), failures, self.cursors.len());
         let cursor = self.cursors.get_mut(&tp)?;
         let Failure::Stop(why) = failure else {
-            cursor.retry_at = Some(Instant::now() + RETRY_PAUSE);
+            cursor.failures = failures.saturating_add(1);
+            cursor.retry_at = Some(retry_at);
             return cursor.retry_at;
         };
         cursor.phase = Phase::Halted;
@@ -230,6 +254,15 @@ impl Copier {
         }));
         None
     }
+}
+
+/// Returns when one of `partitions` is tried again that fails `now`, and has had `failures` before.
+///
+/// The pause doubles up to a limit of 2 to 30 s, at which the source gets about 20 checks a second if all partitions
+/// fail. It ends at a multiple of [`RETRY_PAUSE`], so that partitions share their requests.
+pub(super) fn retry_time(now: Duration, failures: u32, partitions: usize) -> Duration {
+    let steps_max = (partitions / 5).clamp(8, 120) as u32;
+    RETRY_PAUSE.mul_f64(now.div_duration_f64(RETRY_PAUSE).round()) + RETRY_PAUSE * steps_max.min(1 << failures.min(7))
 }
 
 impl Cursor {

@@ -15,6 +15,7 @@ mod progress;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ use self::events::Event;
 pub(crate) use self::plan::{DECOMPRESSED_BYTES_MAX, Failure, next_batch};
 pub(crate) use self::progress::{Progress, Traffic};
 use crate::service::RunningMirror;
-use crate::source::{FetchOptions, SourcePartition, fetch};
+use crate::source::{FetchOptions, FetchSession, SourcePartition, fetch};
 
 /// The bytes that all fetches of a mirror ask for together, and the range of one fetch's share.
 const IN_FLIGHT_BYTES: usize = 8 << 20;
@@ -55,6 +56,7 @@ enum Link {
     /// The connection is idle. The source's quota or the mirror's rate limit may delay the next fetch.
     Idle {
         connection: Connection,
+        session: Box<FetchSession>,
         not_before: Instant,
     },
     Fetching,
@@ -74,6 +76,7 @@ struct Copier {
     /// When the metadata is requested next. `None`: a request is in flight.
     refresh_at: Option<Instant>,
     refreshed_at: Option<Instant>,
+    started_at: Instant,
     checks: usize,
     /// Counts tickets and fetches.
     counter: u64,
@@ -84,6 +87,8 @@ struct Copier {
 #[derive(Default)]
 struct NextFetch {
     from: Vec<(TopicPartition, Offset)>,
+    /// The partitions that need a check. One pair of requests asks for the ranges of all their logs.
+    unchecked: Vec<TopicPartition>,
     /// Other partitions are about to be ready.
     is_partial: bool,
 }
@@ -99,6 +104,7 @@ pub(crate) async fn run(mirror: Arc<RunningMirror>) {
         metadata: None,
         refresh_at: Some(now),
         refreshed_at: None,
+        started_at: now,
         checks: 0,
         counter: 0,
         requests: FuturesUnordered::new(),
@@ -189,8 +195,13 @@ impl Copier {
         self.links
             .retain(|broker, link| fetches.contains_key(broker) || matches!(link, Link::Opening | Link::Fetching));
         let max_bytes = (IN_FLIGHT_BYTES / fetches.len().max(1)).clamp(*FETCH_BYTES.start(), *FETCH_BYTES.end());
-        for (broker, next) in fetches.into_iter().filter(|(_, next)| !next.from.is_empty()) {
-            self.start_fetch(broker, next, max_bytes);
+        for (broker, next) in fetches {
+            if !next.unchecked.is_empty() {
+                self.start_look_up(&next.unchecked);
+            }
+            if !next.from.is_empty() {
+                self.start_fetch(broker, next, max_bytes);
+            }
         }
         wake_at
     }
@@ -199,7 +210,7 @@ impl Copier {
     fn advance(&mut self, tp: TopicPartition, broker: i32, next: &mut NextFetch, now: Instant) -> Option<Instant> {
         let fetch_at = match self.links.get(&broker) {
             Some(Link::Failed { until }) if now < *until => return Some(*until),
-            Some(Link::Idle { connection, not_before }) if connection.is_usable() => {
+            Some(Link::Idle { connection, not_before, .. }) if connection.is_usable() => {
                 Some(self.mirror.pacer.lock().ready_at().max(*not_before))
             }
             Some(Link::Fetching) => None,
@@ -218,7 +229,7 @@ impl Copier {
         match (phase, fetch_at) {
             (Phase::Busy | Phase::Halted, _) | (Phase::Copying, None) => return None,
             (Phase::Copying, Some(at)) if now < at => return Some(at),
-            (Phase::Unchecked | Phase::Unprobed, _) if self.checks >= CHECKS_MAX => return None,
+            (Phase::Located { .. } | Phase::Unprobed, _) if self.checks >= CHECKS_MAX => return None,
             _ => {}
         }
         let position = match cursor.position() {
@@ -231,7 +242,8 @@ impl Copier {
         };
         match phase {
             Phase::Copying => next.from.push((tp, position.log_end)),
-            Phase::Unchecked => self.start_check(tp),
+            Phase::Unchecked => next.unchecked.push(tp),
+            Phase::Located { start, end } => self.start_check(tp, start..end),
             Phase::Unprobed => self.start_probe(tp, position.log_end),
             Phase::Filling { to, is_log_start } => {
                 match cursor.fill(position, to, is_log_start, self.mirror.broker.now()) {
@@ -264,6 +276,19 @@ impl Copier {
         self.requests.push(Box::pin(async move { Event::Opened(broker, mirror.source.open(broker).await) }));
     }
 
+    fn start_look_up(&mut self, partitions: &[TopicPartition]) {
+        let begin = |tp: &TopicPartition| {
+            let cursor = self.cursors.get_mut(tp)?;
+            let at = cursor.at.clone()?;
+            cursor.phase = Phase::Busy;
+            Some(((*tp, cursor.ticket), at))
+        };
+        let (tickets, at): (Vec<_>, Vec<_>) = partitions.iter().filter_map(begin).unzip();
+        let mirror = Arc::clone(&self.mirror);
+        self.requests
+            .push(Box::pin(async move { Event::Located { tickets, ranges: mirror.source.ranges(&at).await } }));
+    }
+
     /// Marks a cursor as busy, and returns what its request needs.
     fn begin_check(&mut self, tp: TopicPartition) -> (&Cursor, SourcePartition, Arc<RunningMirror>) {
         self.checks += 1;
@@ -273,17 +298,20 @@ impl Copier {
         (cursor, at, Arc::clone(&self.mirror))
     }
 
-    fn start_check(&mut self, tp: TopicPartition) {
+    fn start_check(&mut self, tp: TopicPartition, range: Range<Offset>) {
         let (cursor, at, mirror) = self.begin_check(tp);
         let partition = cursor.partition.clone();
         let ticket = cursor.ticket;
         let first_epoch = cursor.mirror().first_epoch;
         let is_compacted = cursor.is_compacted();
         let has_caught_up = cursor.mirror().has_caught_up || cursor.progress.lock().has_caught_up();
+        let is_purged = cursor.is_purged_by_streams();
         self.requests.push(Box::pin(async move {
-            let mut checked = check(&mirror.source, &at, &partition, first_epoch, is_compacted).await;
+            let mut checked = check(&mirror.source, &at, range, &partition, first_epoch, is_compacted).await;
             match checked {
-                Ok(Checked::StartsLater { log_end, source_start, .. }) if has_caught_up || log_end > Offset::ZERO => {
+                Ok(Checked::StartsLater { log_end, source_start, .. })
+                    if !is_purged && (has_caught_up || log_end > Offset::ZERO) =>
+                {
                     // The loss is stored before the fillers hide it.
                     let missed = MissedRecords {
                         partition: tp.partition,
@@ -313,21 +341,26 @@ impl Copier {
         }));
     }
 
-    fn start_fetch(&mut self, broker: i32, NextFetch { mut from, is_partial }: NextFetch, max_bytes: usize) {
-        let Some(Link::Idle { connection, .. }) = self.links.get(&broker) else { return };
-        let connection = connection.clone();
+    fn start_fetch(&mut self, broker: i32, NextFetch { mut from, is_partial, .. }: NextFetch, max_bytes: usize) {
+        let Some(Link::Idle { connection, session, .. }) = self.links.get_mut(&broker) else { return };
+        let (connection, mut session) = (connection.clone(), std::mem::take(session));
         self.links.insert(broker, Link::Fetching);
+        // Kafka before 3.8 cancels a read from tiered storage when the fetch's wait ends (KAFKA-15776).
+        let max_wait = match from.iter().map(|(tp, _)| self.cursors[tp].empty_responses).max() {
+            Some(empty @ 1..) => FETCH_WAIT * (1 << empty.min(3)),
+            _ if is_partial => SHORT_FETCH_WAIT,
+            _ => FETCH_WAIT,
+        };
         from.sort_by_cached_key(|(tp, _)| self.cursors[tp].served_in);
         let tickets = from.iter().map(|(tp, _)| (*tp, self.cursors[tp].ticket)).collect();
         let from: Vec<_> =
             from.iter().filter_map(|(tp, offset)| Some((self.cursors[tp].at.clone()?, *offset))).collect();
         let max_bytes = self.mirror.fetch_bytes(max_bytes);
-        let max_wait = if is_partial { SHORT_FETCH_WAIT } else { FETCH_WAIT };
         let options = FetchOptions { isolation: IsolationLevel::ReadUncommitted, max_bytes, max_wait };
         self.requests.push(Box::pin(async move {
             let sent_at = Instant::now();
-            let fetched = fetch(&connection, &from, options).await;
-            Event::Fetched { broker, connection, sent_at, is_partial, tickets, fetched }
+            let fetched = fetch(&connection, Some(&mut session), &from, options).await;
+            Event::Fetched { broker, connection, session, sent_at, is_partial, tickets, fetched }
         }));
     }
 

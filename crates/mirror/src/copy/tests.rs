@@ -304,3 +304,13 @@ async fn a_corrupt_batch_is_fetched_again_and_those_before_it_are_kept() {
     assert_eq!(mirrored.take(&fetched), Ok(1));
     assert!(matches!(mirrored.take(&FetchedPartition { records: corrupt.into(), ..fetched }), Err(Failure::Retry(_))));
 }
+
+#[test]
+fn a_partition_that_keeps_failing_is_tried_less_and_less_often() {
+    let retry_ms = |now, failures, partitions| {
+        super::events::retry_time(std::time::Duration::from_millis(now), failures, partitions).as_millis()
+    };
+    assert_eq!([0, 1, 2, 3, 4].map(|failures| retry_ms(0, failures, 3)), [250, 500, 1000, 2000, 2000]);
+    assert_eq!([301, 10_000].map(|partitions| retry_ms(0, 99, partitions)), [15_000, 30_000]);
+    assert_eq!([990, 1020].map(|now| retry_ms(now, 0, 3)), [1250, 1250]);
+}

@@ -106,7 +106,7 @@ async fn try_to_move(mirror: &RunningMirror, group: &GroupId) -> Result<Option<S
     if target.has_members || has_moved == Some(true) || (!needs_response && mirror.source.problem().is_some()) {
         return Ok(None);
     }
-    let asked = timeout(SOURCE_TIMEOUT, Box::pin(last_offsets(mirror, &topics, group, is_known))).await;
+    let asked = timeout(SOURCE_TIMEOUT, Box::pin(last_offsets(mirror, &topics, group, must_ask, is_known))).await;
     let (is_queue, offsets) =
         match asked.unwrap_or_else(|_| Err(Obstacle::Unknown("the source does not respond".to_owned()))) {
             Ok(last) => last,
@@ -135,20 +135,18 @@ async fn try_to_move(mirror: &RunningMirror, group: &GroupId) -> Result<Option<S
 }
 
 /// Returns whether the group is a queue at the source, and its offsets in the mirrored topics, once it has no members
-/// there. `is_known`: the source's group is the same application as the one here, even if it has not committed in those
-/// topics.
+/// there. `has_copies`: it had offsets in those topics before. `is_known`: the group here uses no other topics, so one
+/// without offsets at the source may be the same application.
 async fn last_offsets(
     mirror: &RunningMirror,
     topics: &GroupTopics<'_>,
     group: &GroupId,
+    has_copies: bool,
     is_known: bool,
 ) -> Result<(Option<bool>, Vec<CopiedOffset>), Obstacle> {
     let unknown = |error: SourceError| Obstacle::Unknown(error.message);
     let Some(found) = mirror.source.group(group).await.map_err(unknown)? else { return Ok((None, Vec::new())) };
     let has_members = || Obstacle::Wait("it still has members at the source".to_owned());
-    if found.has_members && is_known {
-        return Err(has_members());
-    }
     let offsets = mirror.source.group_offsets(&found, !found.has_members).await;
     let offsets = offsets.map_err(|error| if is_known { Obstacle::Wait(error.message) } else { unknown(error) })?;
     let image = mirror.broker.api.image();
@@ -159,7 +157,8 @@ async fn last_offsets(
         )));
     }
     let selected = topics.select(offsets.clone());
-    if found.has_members && !selected.is_empty() {
+    // A group that has committed only in other topics just has the same name.
+    if found.has_members && (has_copies || !selected.is_empty() || (is_known && offsets.is_empty())) {
         return Err(has_members());
     }
     if !selected.is_empty() {
@@ -222,8 +221,13 @@ async fn store_last_copy(
     let copied = topics.moves(target).into_iter().filter(|(_, has_moved)| !has_moved).map(|(tp, _)| tp);
     let partitions: BTreeSet<TopicPartition> = copied.chain(copy.offsets.iter().map(CopiedOffset::tp)).collect();
     let evidence = topics.evidence(mirror, partitions.iter().map(|tp| tp.topic).collect()).await?;
-    // The source may delete a topic after its promotion, and the group's offsets with it. The earlier copies stay then.
-    let is_released = |id: TopicId| topics.topic(id).unpromoted_mirror().is_none() && !evidence.unchanged.contains(&id);
+    // The source may delete a topic, and the group's offsets with it. The earlier copies stay then. Before a promotion,
+    // the mirror must have stopped the topic, and the group must not read another one of that name.
+    let read: BTreeSet<TopicId> = copy.offsets.iter().map(|one| one.topic.id).collect();
+    let is_released = |id: TopicId| {
+        !evidence.unchanged.contains(&id)
+            && topics.topic(id).unpromoted_mirror().is_none_or(|state| !state.is_copied() && !read.contains(&id))
+    };
     copy.offsets.retain(|one| !is_released(one.topic.id));
     for tp in partitions.into_iter().filter(|tp| !is_released(tp.topic)) {
         evidence.copied_to(topics.topic(tp.topic), tp)?;

@@ -15,7 +15,7 @@ use super::losses::listed;
 use crate::copy::{Checked, Failure, check};
 use crate::nodes::NodeCall;
 use crate::service::{Broker, MirrorService};
-use crate::source::{Boundary, Source, SourcePartition};
+use crate::source::{Source, SourcePartition};
 
 /// The time that a broker has to reach the source, and to compare the partitions that are adopted.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -119,10 +119,11 @@ async fn compare(
         return Err(Failure::Retry("it has an open transaction; try again after its end".to_owned()));
     }
     let is_compacted = topic.config().cleanup_policy.compacts();
-    let why = match check(source, &at, &partition, LeaderEpoch::new(i32::MAX), is_compacted).await? {
+    let range = source.ranges(std::slice::from_ref(&at)).await.remove(0)?;
+    let source_start = range.start;
+    let why = match check(source, &at, range, &partition, LeaderEpoch::new(i32::MAX), is_compacted).await? {
         Checked::Continues { is_proven: true, .. } => {
             let start = partition.leader_positions()?.log_start;
-            let source_start = source.offset(&at, Boundary::LogStart).await?;
             return Ok((source_start < start).then(|| {
                 format!(
                     "{at} starts at offset {start} here, and at {source_start} at the source: the records between are \

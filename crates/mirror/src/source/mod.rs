@@ -7,6 +7,7 @@
 mod acls;
 mod groups;
 mod records;
+mod session;
 mod topics;
 
 use std::fmt;
@@ -26,6 +27,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::groups::{GroupOffsets, SourceGroup, SourceOffset};
 pub(crate) use self::records::{Boundary, FetchOptions, Fetched, FetchedPartition, fetch};
+pub(crate) use self::session::FetchSession;
 pub(crate) use self::topics::{SourceConfigs, SourcePartition, source_topic};
 
 /// The time after which another broker is asked for metadata.

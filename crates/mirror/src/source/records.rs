@@ -1,19 +1,22 @@
 //! The source's records and offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use highwater_kafka_client::{Connection, text};
 use highwater_types::{IsolationLevel, LeaderEpoch, Offset, ProducerId};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::fetch_request::FetchPartition;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
 use kafka_protocol::messages::{ApiKey, BrokerId, FetchRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest};
 use uuid::Uuid;
 
+use super::session::{self, FetchSession};
 use super::{Source, SourceError, SourcePartition, request_metadata};
 
 /// The first version of Fetch that names topics by their ids. Later ones add nothing that a mirror needs.
@@ -70,10 +73,11 @@ impl FetchedPartition {
     }
 }
 
-/// Fetches from each partition at its offset, as a consumer without a fetch session. The first partitions are served
-/// first. Returns no records of a topic with another id.
+/// Fetches from each partition at its offset, as a consumer. The first partitions are served first, but within a
+/// session the source takes turns itself. Returns no records of a topic with another id.
 pub(crate) async fn fetch(
     connection: &Connection,
+    mut session: Option<&mut FetchSession>,
     from: &[(SourcePartition, Offset)],
     options: FetchOptions,
 ) -> Result<Fetched, SourceError> {
@@ -83,47 +87,60 @@ pub(crate) async fn fetch(
         .version_up_to::<FetchRequest>(if has_ids { FETCH_BY_ID } else { FETCH_BY_ID - 1 })
         .map_err(failed)?;
     let max_bytes = i32::try_from(options.max_bytes).unwrap_or(i32::MAX);
-    let key = |partition: &SourcePartition| match version {
-        FETCH_BY_ID => (text(""), Uuid::from_bytes(*partition.topic_id.as_bytes())),
-        _ => (text(partition.topic.as_str()), Uuid::nil()),
-    };
-    let partition = |(partition, offset): &(SourcePartition, Offset)| {
-        FetchPartition::default()
+    let wanted = from.iter().map(|(partition, offset)| {
+        let (name, id) = match version {
+            FETCH_BY_ID => (text(""), Uuid::from_bytes(*partition.topic_id.as_bytes())),
+            _ => (text(partition.topic.as_str()), Uuid::nil()),
+        };
+        let wanted = FetchPartition::default()
             .with_partition(partition.wire_index())
             .with_current_leader_epoch(partition.leader_epoch.get())
             .with_fetch_offset(offset.get())
-            .with_partition_max_bytes(max_bytes)
-    };
-    let runs: Vec<_> =
-        from.chunk_by(|one, other| one.0.topic == other.0.topic).map(|run| (key(&run[0].0), run)).collect();
-    let topics = runs.iter().map(|((name, id), run)| {
-        let topic = FetchTopic::default().with_topic(name.clone().into()).with_topic_id(*id);
-        topic.with_partitions(run.iter().map(partition).collect())
+            .with_partition_max_bytes(max_bytes);
+        ((name.into(), id, partition.wire_index()), wanted)
     });
-    let request = FetchRequest::default()
+    let wanted: Vec<_> = wanted.collect();
+    let request = match &mut session {
+        Some(session) => session.request(version, &wanted),
+        None => FetchRequest::default().with_topics(session::topics(&wanted)),
+    };
+    let request = request
         .with_max_wait_ms(i32::try_from(options.max_wait.as_millis()).unwrap_or(i32::MAX))
         .with_min_bytes(1)
         .with_max_bytes(max_bytes)
-        .with_isolation_level(isolation_code(options.isolation))
-        .with_topics(topics.collect());
+        .with_isolation_level(isolation_code(options.isolation));
     let response = connection.send_with_timeout(&request, version, FETCH_TIMEOUT).await.map_err(failed)?;
-    SourceError::check(ApiKey::Fetch, "all partitions", response.error_code)?;
     let throttle = Duration::from_millis(u64::try_from(response.throttle_time_ms).unwrap_or(0)).min(THROTTLE_MAX);
-    let mut found: BTreeMap<_, BTreeMap<i32, PartitionData>> = BTreeMap::new();
+    if let Some(session) = &mut session {
+        if let Some(
+            ResponseError::FetchSessionIdNotFound
+            | ResponseError::InvalidFetchSessionEpoch
+            | ResponseError::FetchSessionTopicIdError,
+        ) = ResponseError::try_from_code(response.error_code)
+        {
+            session.on_response(0);
+            return Ok(Fetched { throttle, partitions: vec![Ok(FetchedPartition::UNKNOWN); from.len()] });
+        }
+        session.on_response(response.session_id);
+    }
+    SourceError::check(ApiKey::Fetch, "all partitions", response.error_code)?;
+    let mut found = BTreeMap::new();
     for topic in response.responses {
-        let partitions = topic.partitions.into_iter().map(|data| (data.partition_index, data));
-        found.entry((topic.topic.0, topic.topic_id)).or_default().extend(partitions);
+        let key = |index| (topic.topic.clone(), topic.topic_id, index);
+        found.extend(topic.partitions.into_iter().map(|data| (key(data.partition_index), data)));
     }
-    let mut partitions = Vec::with_capacity(from.len());
-    for (key, run) in &runs {
-        let of_topic = found.entry(key.clone()).or_default();
-        partitions.extend(run.iter().map(|(partition, _)| match of_topic.remove(&partition.wire_index()) {
-            Some(data) => FetchedPartition::new(partition, data),
-            // Kafka leaves all partitions out of a throttled response.
-            None if !throttle.is_zero() => Ok(FetchedPartition::UNKNOWN),
-            None => Err(SourceError::missing(ApiKey::Fetch, partition)),
-        }));
-    }
+    let result = |((key, _), (partition, _)): (&(session::Key, _), &(SourcePartition, _))| match found.remove(key) {
+        Some(data) => {
+            let fetched = FetchedPartition::new(partition, data);
+            session.iter_mut().for_each(|session| session.on_reported(key, fetched.as_ref().ok()));
+            fetched
+        }
+        // Kafka leaves all partitions out of a throttled response.
+        None if !throttle.is_zero() => Ok(FetchedPartition::UNKNOWN),
+        None => (session.as_mut().and_then(|session| session.unchanged(key)))
+            .ok_or_else(|| SourceError::missing(ApiKey::Fetch, partition)),
+    };
+    let mut partitions: Vec<_> = wanted.iter().zip(from).map(result).collect();
     if version < FETCH_BY_ID {
         reject_recreated(connection, from, &mut partitions).await?;
     }
@@ -194,6 +211,13 @@ type Offsets = BTreeMap<(String, i32), (i16, i64)>;
 impl Source {
     pub async fn offset(&self, partition: &SourcePartition, boundary: Boundary) -> Result<Offset, SourceError> {
         self.offsets(std::slice::from_ref(partition), boundary).await.remove(0)
+    }
+
+    /// Asks the leaders of the partitions where their logs start and end.
+    pub async fn ranges(&self, partitions: &[SourcePartition]) -> Vec<Result<Range<Offset>, SourceError>> {
+        let (starts, ends) =
+            tokio::join!(self.offsets(partitions, Boundary::LogStart), self.offsets(partitions, Boundary::LogEnd));
+        starts.into_iter().zip(ends).map(|(start, end)| Ok(start?..end?)).collect()
     }
 
     /// Asks the leaders of the partitions for an offset. The results are in the order of the partitions.
@@ -334,7 +358,8 @@ impl Source {
         options: FetchOptions,
     ) -> Result<FetchedPartition, SourceError> {
         loop {
-            let Fetched { throttle, mut partitions } = fetch(connection, &[(partition.clone(), from)], options).await?;
+            let Fetched { throttle, mut partitions } =
+                fetch(connection, None, &[(partition.clone(), from)], options).await?;
             let fetched = partitions.remove(0)?;
             if throttle.is_zero() {
                 return Ok(fetched);

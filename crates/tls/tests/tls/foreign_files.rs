@@ -175,3 +175,15 @@ async fn the_errors_for_certificates_of_version_1_and_of_cas_say_what_to_do() {
     let error = echo.seen().await.unwrap_err();
     assert!(error.contains("is that of a CA"), "{error}");
 }
+
+#[tokio::test]
+async fn a_pinned_certificate_is_accepted_whatever_it_names_and_no_other_is() {
+    let ca = Ca::new();
+    let [pinned, other] = [ca.node(1), ca.node(2)];
+    let client = TlsNet::pinned_client(Arc::new(TcpNet), &pinned.certificate, None).unwrap();
+    let echo = Echo::start(&server(pinned, ClientAuth::None), ListenerRole::Clients("SSL")).await;
+    connect_and_ping(&client, "127.0.0.1", echo.port).await.unwrap();
+    let echo = Echo::start(&server(other, ClientAuth::None), ListenerRole::Clients("SSL")).await;
+    let error = connect_and_ping(&client, "localhost", echo.port).await.err().unwrap();
+    assert!(error.ends_with("is not among the pinned certificates"), "{error}");
+}
