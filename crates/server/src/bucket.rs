@@ -105,9 +105,7 @@ fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
     let Some(url) = tier.bucket.as_ref().filter(|_| config.node.roles.broker()) else { return Ok(None) };
     let invalid = |error: InvalidBucket| format!("tier.bucket: {error}");
     let url: BucketUrl = url.parse().map_err(invalid)?;
-    let variables =
-        std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let variables: Vec<_> = variables.collect();
+    let variables: Vec<_> = crate::config::variables().collect();
     let https: Arc<dyn Net> = match url {
         // A directory opens no connections, and so works on a machine without CAs.
         BucketUrl::Directory(_) => Arc::new(TcpNet),
@@ -144,10 +142,12 @@ fn ignored_inputs(url: &BucketUrl, tier: &TierSettings, variables: &[(String, St
     let of_aws = of_aws.map(|name| (name, is_s3 && is_set(name)));
     let kms_key =
         ("AWS_SSE_KMS_KEY_ID", is_s3 && is_set("AWS_SSE_KMS_KEY_ID") && !is_set("AWS_SERVER_SIDE_ENCRYPTION"));
+    let container = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
+    let container = (container, is_s3 && is_set(container) && !is_set("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"));
     settings
         .into_iter()
         .chain(of_aws)
-        .chain([kms_key])
+        .chain([kms_key, container])
         .filter_map(|(name, is_ignored)| is_ignored.then_some(name))
         .collect()
 }

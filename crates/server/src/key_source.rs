@@ -6,17 +6,19 @@
 //!   them, and authenticate as any user.
 //! - The web server can't keep this process waiting, or fill its memory.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_env::{BoxedIo, Net, TcpNet};
+use highwater_tier::ProxyNet;
 use highwater_tls::TlsNet;
-use highwater_transport::http_get;
+use highwater_transport::{HttpError, http_get};
 use highwater_types::HostPort;
-use hyper::header::{ACCEPT, HOST, USER_AGENT};
+use hyper::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
 use hyper::{Request, Uri};
 
+use crate::config::variables;
 use crate::server_tls::RELOAD_INTERVAL;
 
 /// The interval at which keys are fetched. A key that the provider has removed is accepted until the next fetch.
@@ -25,6 +27,7 @@ const FETCH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most bytes of a response. Providers have a few keys, of some hundred bytes each.
 const KEYS_BYTES_MAX: usize = 256 << 10;
+const REDIRECTS_MAX: usize = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeySource {
@@ -38,6 +41,21 @@ pub struct KeyUrl {
     url: Uri,
     server: HostPort,
     is_encrypted: bool,
+}
+
+/// What the web server of the keys needs from its clients.
+#[derive(Debug, Clone, Default)]
+pub struct KeyAccess {
+    /// `None`: the CAs that the operating system trusts.
+    pub ca: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
+}
+
+async fn read_text(path: &Path) -> Result<String, String> {
+    let path = path.to_owned();
+    let read =
+        move || highwater_text_file::read(&path).map_err(|error| format!("can't read {}: {error}", path.display()));
+    tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?
 }
 
 impl KeySource {
@@ -56,14 +74,11 @@ impl KeySource {
     }
 
     /// Returns the text that is there now.
-    pub async fn read(&self) -> Result<String, String> {
+    pub async fn read(&self, access: &KeyAccess) -> Result<String, String> {
         match self {
-            Self::File(path) => {
-                let text = tokio::fs::read_to_string(path).await;
-                text.map_err(|error| format!("can't read {}: {error}", path.display()))
-            }
+            Self::File(path) => read_text(path).await,
             Self::Url(url) => {
-                let responded = tokio::time::timeout(FETCH_TIMEOUT, url.fetch()).await;
+                let responded = tokio::time::timeout(FETCH_TIMEOUT, url.fetch(access)).await;
                 let responded = responded.unwrap_or_else(|_| Err(format!("no response within {FETCH_TIMEOUT:?}")));
                 responded.map_err(|error| format!("can't fetch {}: {error}", url.url))
             }
@@ -96,24 +111,47 @@ impl KeyUrl {
         Ok(Self { url, server, is_encrypted })
     }
 
-    async fn connect(&self) -> Result<BoxedIo, String> {
+    async fn connect(&self, ca: Option<PathBuf>) -> Result<BoxedIo, String> {
         let HostPort { host, port } = &self.server;
         if !self.is_encrypted {
             return TcpNet.connect(host, *port).await.map_err(|error| error.to_string());
         }
-        let tls = tokio::task::spawn_blocking(|| TlsNet::web_client(Arc::new(TcpNet), None));
+        let net = Arc::new(ProxyNet::new(Arc::new(TcpNet), &variables().collect::<Vec<_>>())?);
+        let tls = tokio::task::spawn_blocking(move || TlsNet::web_client(net, ca.as_deref()));
         let tls = tls.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         tls.connect(host, *port).await.map_err(|error| error.to_string())
     }
 
-    async fn fetch(&self) -> Result<String, String> {
-        let path = self.url.path_and_query().map_or("/", |path| path.as_str());
-        let request = Request::get(path)
-            .header(HOST, self.url.authority().map_or("", |authority| authority.as_str()))
-            .header(ACCEPT, "application/json")
-            .header(USER_AGENT, concat!("highwater/", env!("CARGO_PKG_VERSION")));
-        let body = http_get(self.connect().await?, request, KEYS_BYTES_MAX).await.map_err(|error| error.to_string())?;
-        String::from_utf8(body).map_err(|_| "the response is not UTF-8 text".to_owned())
+    async fn fetch(&self, access: &KeyAccess) -> Result<String, String> {
+        let mut current = self.clone();
+        for _ in 0..=REDIRECTS_MAX {
+            let mut request = Request::get(current.url.path_and_query().map_or("/", |path| path.as_str()))
+                .header(HOST, current.authority())
+                .header(ACCEPT, "application/jwk-set+json, application/json")
+                .header(USER_AGENT, concat!("highwater/", env!("CARGO_PKG_VERSION")));
+            // A redirect must not hand the token to another server.
+            if let Some(file) = access.token_file.as_ref().filter(|_| current.server == self.server) {
+                request = request.header(AUTHORIZATION, format!("Bearer {}", read_text(file).await?.trim()));
+            }
+            match http_get(current.connect(access.ca.clone()).await?, request, KEYS_BYTES_MAX).await {
+                Ok(body) => return String::from_utf8(body).map_err(|_| "the response is not UTF-8 text".to_owned()),
+                Err(HttpError::Redirect(location)) => current = current.redirected_to(&location)?,
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Err(format!("the server redirects more than {REDIRECTS_MAX} times"))
+    }
+
+    fn authority(&self) -> &str {
+        self.url.authority().map_or("", |authority| authority.as_str())
+    }
+
+    /// Returns the address that a redirect names. Fails unless it is as well protected as this one.
+    fn redirected_to(&self, location: &str) -> Result<Self, String> {
+        let origin = format!("{}://{}", self.url.scheme_str().unwrap_or_default(), self.authority());
+        let next = Self::parse(&if location.starts_with('/') { origin + location } else { location.to_owned() });
+        let next = next.ok().filter(|next| next.is_encrypted || !self.is_encrypted);
+        next.ok_or_else(|| format!("the server redirects to {location:?}, which is not an https:// address"))
     }
 }
 
@@ -135,6 +173,7 @@ pub mod test_server {
                     request.push(connection.read_u8().await.unwrap());
                 }
                 assert!(request.starts_with(b"GET /keys?v=1 HTTP/1.1\r\n"));
+                assert!(String::from_utf8_lossy(&request).contains("accept: application/jwk-set+json"));
                 let (status, text) = response();
                 let head = format!("HTTP/1.1 {status} Status\r\ncontent-length: {}\r\n\r\n", text.len());
                 // An error means that the client has read enough.
@@ -174,7 +213,7 @@ mod tests {
 
     async fn fetch(status: u16, bytes: usize) -> Result<usize, String> {
         let url = test_server::serve(move || (status, "k".repeat(bytes))).await;
-        KeySource::parse(&url).unwrap().read().await.map(|text| text.len())
+        KeySource::parse(&url).unwrap().read(&KeyAccess::default()).await.map(|text| text.len())
     }
 
     #[tokio::test]
@@ -184,11 +223,19 @@ mod tests {
         assert!(fetch(302, 10).await.is_err_and(|error| error.contains("302")));
     }
 
+    #[test]
+    fn a_redirect_never_leaves_encryption() {
+        let from = KeyUrl::parse("https://id.example.org/keys").unwrap();
+        let to = |location| from.redirected_to(location).map(|next| next.url.to_string());
+        assert_eq!(to("/v2/keys").unwrap(), "https://id.example.org/v2/keys");
+        assert!(to("https://cdn.example.org/k").is_ok() && to("http://localhost/k").is_err());
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_server_that_does_not_respond_is_an_error() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let read = KeySource::parse(&url).unwrap().read().await;
+        let read = KeySource::parse(&url).unwrap().read(&KeyAccess::default()).await;
         assert!(read.is_err_and(|error| error.contains("no response within 5s")));
     }
 }

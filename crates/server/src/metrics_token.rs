@@ -41,7 +41,7 @@ impl std::fmt::Display for TokenFileError {
 
 /// Returns the token in a file. Ignores white space around it, as Prometheus does.
 pub fn read_token(path: &Path) -> Result<String, TokenFileError> {
-    let text = std::fs::read_to_string(path).map_err(|error| TokenFileError::Read(path.to_owned(), error))?;
+    let text = highwater_text_file::read(path).map_err(|error| TokenFileError::Read(path.to_owned(), error))?;
     let token = text.trim();
     if token.len() < TOKEN_CHARACTERS_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(TokenFileError::Content(path.to_owned()));

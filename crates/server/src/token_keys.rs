@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use crate::error::ServerError;
-use crate::key_source::KeySource;
+use crate::key_source::{KeyAccess, KeySource};
 use crate::server_tls::{hangups, wait_for_reload};
 
 /// The least time between two attempts to find the unknown key that a token names. Anybody can send such tokens.
@@ -48,6 +48,7 @@ async fn reload_regularly(keys: Arc<TokenKeys>) {
 /// Checks tokens by the keys of one source.
 struct TokenKeys {
     source: KeySource,
+    access: KeyAccess,
     rules: TokenRules,
     keys: RwLock<TokenKeySet>,
     /// Locked while the keys are read.
@@ -74,12 +75,15 @@ struct KeyReading {
 impl TokenKeys {
     async fn open(source: &str, security: &SecuritySettings) -> Result<Self, String> {
         let source = KeySource::parse(source)?;
+        let access =
+            KeyAccess { ca: security.oauth_jwks_ca.clone(), token_file: security.oauth_jwks_token_file.clone() };
         let keys = match &source {
-            KeySource::File(_) => parse_keys(source.read().await?)?,
+            KeySource::File(_) => parse_keys(source.read(&access).await?)?,
             KeySource::Url(_) => TokenKeySet::default(),
         };
         Ok(Self {
             source,
+            access,
             rules: TokenRules::new(&security.oauth_issuer, &security.oauth_audience, &security.oauth_user_claim),
             keys: RwLock::new(keys),
             last_reading: Mutex::default(),
@@ -88,7 +92,7 @@ impl TokenKeys {
 
     /// Reads the keys again. Logs failures and changes, each once.
     async fn reload(&self, last: &mut KeyReading) {
-        let read = self.source.read().await.and_then(|text| self.replace_keys(text));
+        let read = self.source.read(&self.access).await.and_then(|text| self.replace_keys(text));
         match &read {
             Ok(true) => info!("reloaded the keys for tokens"),
             Ok(false) if last.failure.is_some() => info!("the keys for tokens can be read again"),

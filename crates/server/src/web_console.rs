@@ -81,7 +81,8 @@ fn load_options(config: &Config) -> Result<ConsoleOptions, String> {
         credentials_file: settings.schema_registry_credentials_file.clone(),
         ca: settings.schema_registry_ca.clone(),
     });
-    let sources = SchemaSources { registry, proto_paths: settings.proto_dir.iter().cloned().collect() };
+    let sources =
+        SchemaSources { registry, proto_paths: settings.proto_dir.iter().cloned().collect(), avro_files: Vec::new() };
     // The node's own network would connect with the certificates of the cluster.
     let schemas = Schemas::load(sources, Arc::new(TcpNet), DECODED_BYTES_MAX)?;
     Ok(ConsoleOptions {

@@ -414,6 +414,13 @@ settings! {
         /// Empty: token authentication is disabled.
         oauth_jwks: Option<String> = None;
 
+        /// The CAs (PEM) to trust for the URL in oauth_jwks, instead of the system's CAs.
+        oauth_jwks_ca: Option<PathBuf> = None;
+
+        /// A file with a bearer token for the URL in oauth_jwks, as Kubernetes' API server needs it. It is read for
+        /// each request.
+        oauth_jwks_token_file: Option<PathBuf> = None;
+
         /// Accepted token issuers, as in https://id.example.org. A token with any other iss claim is rejected.
         oauth_issuer: Vec<String> = Vec::new();
 

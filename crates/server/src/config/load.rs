@@ -70,7 +70,7 @@ pub fn load(file: Option<&Path>, flags: &SettingFlags) -> Result<Config, ConfigP
 pub(crate) fn load_over(config: Config, file: Option<&Path>, flags: &SettingFlags) -> Result<Config, ConfigProblems> {
     let mut loader = Loader { config, ..Loader::default() };
     if let Some(path) = file {
-        match std::fs::read_to_string(path) {
+        match highwater_text_file::read(path) {
             Ok(text) => loader.apply_file(path, &text),
             Err(error) => {
                 let message = format!("can't read the configuration file {}: {error}", path.display());
@@ -105,7 +105,7 @@ pub fn find_unknown_variables(variables: impl Iterator<Item = String>) -> Vec<Co
 
 /// Returns whether Kubernetes may have made the variable that ends with `key`. For a service `highwater-broker`, it
 /// gives each container variables such as `HIGHWATER_BROKER_SERVICE_HOST` and `HIGHWATER_BROKER_PORT_9092_TCP`.
-fn is_from_kubernetes(key: &str) -> bool {
+pub(crate) fn is_from_kubernetes(key: &str) -> bool {
     let key = format!("_{key}");
     let has_port_number =
         key.split("_port_").skip(1).any(|after| after.starts_with(|first: char| first.is_ascii_digit()));
@@ -164,7 +164,7 @@ impl Loader {
     }
 
     fn apply_setting(&mut self, setting: &'static Setting, raw: &RawValue, origin: Origin) {
-        match setting.set(&mut self.config, raw) {
+        match super::home::expand(setting, raw).and_then(|raw| setting.set(&mut self.config, &raw)) {
             Ok(()) => {
                 self.origins.insert(&setting.name, origin);
             }

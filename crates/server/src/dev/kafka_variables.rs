@@ -13,7 +13,7 @@ use highwater_types::HostPort;
 use highwater_types::cluster_config::{self, AUTO_CREATE_KEY};
 
 use super::{ALL_ADDRESSES, LOOPBACK};
-use crate::config::{GivenSetting, Origin};
+use crate::config::{GivenSetting, Origin, is_from_kubernetes};
 
 /// Configs in larger units: each with the config in milliseconds, and its unit. As in Kafka, the smaller unit wins.
 const UNITS: [(&str, &str, i64); 3] = [
@@ -83,8 +83,17 @@ impl Translation {
     pub fn of(environment: impl Iterator<Item = (String, String)>) -> Result<Self, String> {
         let variables = environment.filter(|(_, value)| !value.trim().is_empty()).filter_map(|(name, value)| {
             let key = name.strip_prefix("KAFKA_CFG_").or_else(|| name.strip_prefix("KAFKA_"));
-            let key = key.or((name == "CLUSTER_ID").then_some("CLUSTER_ID"))?.to_ascii_lowercase().replace('_', ".");
-            Some((key, Variable { name, value: value.trim().to_owned() }))
+            let key = key.or((name == "CLUSTER_ID").then_some("CLUSTER_ID"))?.to_ascii_lowercase();
+            // Kubernetes gives the variable of a service that ends with `_PORT` a URL.
+            if is_from_kubernetes(&key)
+                && (!key.ends_with("port")
+                    || key.ends_with("service_port")
+                    || value.contains("://")
+                    || key.ends_with("tcp_port"))
+            {
+                return None;
+            }
+            Some((key.replace('_', "."), Variable { name, value: value.trim().to_owned() }))
         });
         let (mut variables, mut this, mut ignored): (Variables, _, _) =
             (variables.collect(), Self::default(), Vec::new());

@@ -156,6 +156,10 @@ fn open_azure(
 ) -> object_store::Result<Box<dyn ObjectStore>> {
     let StoreOptions { endpoint, variables, http, https, .. } = options;
     let mut builder = MicrosoftAzureBuilder::new();
+    // Container Apps and App Service announce their managed identity with this variable.
+    if let Some((_, url)) = variables.iter().find(|(name, url)| name == "IDENTITY_ENDPOINT" && !url.is_empty()) {
+        builder = builder.with_msi_endpoint(url);
+    }
     for (key, value) in configs(variables, "AZURE_") {
         builder = builder.with_config(key, value);
     }
