@@ -165,8 +165,8 @@ pub fn topic_configs_from_kafka<'a>(
         }
         let value = info.values.to_native(value)?;
         if let (Some(other), Some(before)) = (given.insert(info.stored_key, key), configs.get(info.stored_key)) {
-            // A tool that copies all configs of a topic states both names of the policy for unclean elections. That is
-            // allowed as long as Kafka's name for both values is the same.
+            // The policy for unclean elections may be stated under both names, if Kafka's name for both values is the
+            // same.
             let in_kafka = |value: &str| ValueTranslation::UncleanElection.to_kafka(value);
             if in_kafka(before) != in_kafka(&value) {
                 return Err(KafkaConfigError::TwoNames { one: other.to_owned(), other: key.to_owned() });
@@ -255,13 +255,18 @@ pub fn describe_topic_configs(overrides: &BTreeMap<String, String>) -> Vec<Descr
             key: info.key,
             value: info.values.to_kafka(set.map_or(default, String::as_str)),
             default: info.values.to_kafka(default),
-            // A tool would see drift if both names of this config were set, so ours counts only for what Kafka's lacks.
-            overridden: set.is_some_and(|value| info.key != "unclean.leader.election" || value == "balanced"),
+            overridden: set.is_some(),
             config_type: info.config_type,
             documentation: info.help,
         }
     };
-    let is_listed = |info: &&ConfigKeyInfo| overrides.contains_key(info.key) || info.support != ConfigSupport::Obsolete;
+    // A tool that changes one name of a config and writes both back would contradict itself. So the policy for unclean
+    // elections has Kafka's name, unless that can't express its value.
+    let is_balanced = overrides.get("unclean.leader.election").is_some_and(|value| value == "balanced");
+    let is_listed = |info: &&ConfigKeyInfo| match info.stored_key {
+        "unclean.leader.election" => (info.key == info.stored_key) == is_balanced,
+        _ => overrides.contains_key(info.key) || info.support != ConfigSupport::Obsolete,
+    };
     KAFKA_TOPIC_CONFIGS.iter().filter(is_listed).map(one).collect()
 }
 
@@ -354,6 +359,19 @@ mod tests {
     }
 
     #[test]
+    fn the_policy_for_unclean_elections_is_listed_under_one_name() {
+        for (election, expected) in [
+            ("none", "unclean.leader.election.enable=false"),
+            ("proactive", "unclean.leader.election.enable=true"),
+            ("balanced", "unclean.leader.election=balanced"),
+        ] {
+            let own = BTreeMap::from([("unclean.leader.election".to_owned(), election.to_owned())]);
+            let listed = describe_topic_configs(&own).into_iter().filter(|config| config.key.starts_with("unclean"));
+            assert_eq!(Vec::from_iter(listed.map(|config| format!("{}={}", config.key, config.value))), [expected]);
+        }
+    }
+
+    #[test]
     fn values_are_translated_both_ways() {
         let pair = |key: &str, value: &str| vec![(key.to_owned(), value.to_owned())];
         assert_eq!(
@@ -361,7 +379,7 @@ mod tests {
             Ok(pair("unclean.leader.election", "proactive"))
         );
         assert_eq!(
-            described(&[("unclean.leader.election", "balanced")], "unclean.leader.election.enable").value,
+            described(&[("unclean.leader.election", "proactive")], "unclean.leader.election.enable").value,
             "true"
         );
         assert_eq!(described(&[], "unclean.leader.election.enable").value, "false");
