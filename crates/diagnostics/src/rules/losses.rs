@@ -141,6 +141,7 @@ fn harmless_cause(topic: &TopicState) -> &'static str {
         " With `durability=replicated`, every crash of all replicas ends like this. Nothing is lost if only the \
          processes crashed, and not their machines or disks."
     } else {
-        ""
+        " Records that were written with `durability=replicated` also lead to this, even if the topic has had \
+         `durability=sync` since. Nothing is lost then if only the processes crashed."
     }
 }

@@ -53,7 +53,8 @@ fn describe(report: &ClusterReport, broker: BrokerId, failure: Failure, times: &
     let (what, why, advice) = match failure {
         Failure::Crash => (
             "has gone down without a clean shutdown",
-            "Each time, its connection to the controllers was closed, or a new process registered.",
+            "Each time, its connection to the controllers was closed, or a new process registered. A network that \
+             resets connections looks the same.",
             "Check its restart count, its exit code and the end of its previous log. A memory limit or a liveness \
              probe may kill it.",
         ),

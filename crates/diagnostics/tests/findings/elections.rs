@@ -99,7 +99,7 @@ fn an_unclean_election_is_reported_for_a_day_with_the_records_that_were_discarde
 fn an_unclean_election_among_all_candidates_says_when_nothing_is_lost() {
     after_election(election(0), ago(60)).assert_says("Nothing is lost if no record had been written yet");
     let mut fixture = after_election(election(100), ago(60));
-    fixture.assert_says("The elected one ended at offset 100 in partition 0. Compare that");
+    fixture.assert_says("ended at offset 100 in partition 0. Records that were written with `durability=replicated`");
     fixture.topic("logs").configs.insert("durability".to_owned(), "replicated".to_owned());
     fixture.assert_says("Nothing is lost if only the processes crashed");
     assert_eq!(find(&fixture.report)[0].severity, Severity::Notice);

@@ -104,6 +104,15 @@ pub(super) fn register_broker(
     let was_clean = !storage_is_new && registration.clean_shutdown && is_last_run(registration.previous_broker_epoch);
     let is_after_aborted_run = known.is_some_and(|known| known.served_epoch != known.broker_epoch);
     let mut records = restored.as_ref().map_or_else(Vec::new, |found| found.records(image));
+    // A broker that starts again at once, or that stopped while no controller was active, is not fenced yet.
+    records.extend(known.filter(|known| was_clean && !known.fenced).map(|known| Record::BrokerChanged {
+        broker,
+        broker_epoch: known.broker_epoch,
+        fenced: true,
+        shutting_down: known.shutting_down,
+        at: TimestampMs::NONE,
+        reason: Some(FenceReason { cause: FenceCause::Stopped, unheard_ms: None }),
+    }));
     records.push(Record::BrokerRegistered { broker: state.clone() });
     let to_search = restored::brokers_to_search(image, registration, restored.is_some());
     let brokers = Brokers { inputs: Some(inputs), ..Brokers::with_change(image, &state) };
