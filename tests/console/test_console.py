@@ -45,6 +45,7 @@ PAGES = [
     ),
     ("records", "/topics/orders/records", "newest first"),
     ("search", "/topics/orders/records?search=order%3D7+customer-7", f"1 record ({RECORDS + 3} scanned)"),
+    ("fields", "/topics/orders/records?fields=order,lines", "A-1"),
     ("record", "/topics/orders/records/0/0", "Partition 0, offset 0"),
     ("groups", "/groups", "billing"),
     ("group", "/group?id=billing", "Reset offsets"),

@@ -1,7 +1,7 @@
 //! The [`PageContext`]: everything that a page needs to respond to a request. It has the broker, the parameters, and
 //! the viewer with the viewer's permissions.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::http::header::AUTHORIZATION;
@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
+use crate::history::{self, History, Sample};
 use crate::overview::ClusterOverview;
 use crate::page::PageHeader;
 use crate::params::Params;
@@ -61,6 +62,7 @@ pub struct ConsoleBroker {
     /// The client with which the console reads and writes records, and asks the coordinators of other brokers.
     client: OnceCell<Client>,
     overview: Mutex<Option<Arc<ClusterOverview>>>,
+    pub(crate) history: Mutex<History>,
     readers: FairLimiter<ShareOwner>,
     downloads: FairSlots<ShareOwner>,
 }
@@ -74,6 +76,7 @@ impl ConsoleBroker {
             nodes_address,
             client: OnceCell::new(),
             overview: Mutex::default(),
+            history: Mutex::default(),
             readers: FairLimiter::new(READERS_MAX, 1),
             downloads: FairSlots::new(DOWNLOADS_MAX),
         })
@@ -93,6 +96,20 @@ impl ConsoleBroker {
             made.map_err(|error| Problem::later(format!("Failed to summarize the cluster report: {error}")))?;
         *self.overview.lock() = Some(Arc::clone(&overview));
         Ok(overview)
+    }
+
+    /// Adds samples to the history while it wants them and the broker runs.
+    async fn take_samples(broker: Weak<Self>) {
+        let mut ticks = tokio::time::interval(history::INTERVAL);
+        loop {
+            ticks.tick().await;
+            let Some(broker) = broker.upgrade() else { return };
+            let overview = timeout(history::INTERVAL, broker.overview()).await.ok().and_then(Result::ok);
+            let sample = overview.as_deref().map(Sample::new);
+            if !broker.history.lock().add(sample) {
+                return;
+            }
+        }
     }
 }
 
@@ -233,6 +250,9 @@ impl PageContext {
     }
 
     pub async fn overview(&self) -> Result<Arc<ClusterOverview>, Problem> {
+        if self.broker.history.lock().on_view() {
+            tokio::spawn(ConsoleBroker::take_samples(Arc::downgrade(&self.broker)));
+        }
         self.broker.overview().await
     }
 

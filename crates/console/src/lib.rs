@@ -21,6 +21,7 @@ mod context;
 mod cross_site;
 #[cfg(test)]
 mod examples;
+mod history;
 mod overview;
 mod page;
 mod pages;

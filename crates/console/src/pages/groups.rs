@@ -53,6 +53,7 @@ pub async fn show(Extension(context): Extension<PageContext>) -> PageResult {
             &context,
             |subject| matches!(subject, Subject::Group(group) if group.as_str() == id),
         ),
+        lag: context.broker.history.lock().lag(&summary.id),
         partitions: partition_rows(&overview, report, &context),
         topics_to_reset: if may_read(ResourceType::Group, id) {
             topics.filter(|topic| may_read(ResourceType::Topic, topic)).collect()

@@ -27,6 +27,7 @@ use crate::problem::Problem;
 use crate::records::download::Download;
 use crate::records::quota::ViewerQuota;
 use crate::records::read::{PAGE_LIMITS, RecordRequest, decoder, read_one};
+use crate::views::columns::chosen_fields;
 use crate::views::forms;
 use crate::views::record::{LIST_TEXT_MAX, RECORD_TEXT_MAX, RecordView};
 use crate::views::records::RecordsView;
@@ -43,7 +44,7 @@ pub async fn list(Extension(context): Extension<PageContext>, Path(topic): Path<
     quota.charge_page(&read.records, LIST_TEXT_MAX);
     let mut records = Vec::with_capacity(read.records.len());
     for record in &read.records {
-        records.push(RecordView::new(&search.decode_found(record).await, LIST_TEXT_MAX));
+        records.push(RecordView::for_list(&search.decode_found(record).await, &chosen_fields(&context.params)));
         // A long JSON value takes some milliseconds. Other tasks of this thread go on in between.
         yield_now().await;
     }

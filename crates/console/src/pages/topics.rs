@@ -90,6 +90,7 @@ pub async fn show(Extension(context): Extension<PageContext>, Path(name): Path<S
             Subject::Topic(topic) | Subject::Partition(topic, _) => topic.as_str() == name,
             _ => false,
         }),
+        traffic: context.broker.history.lock().traffic(&summary.name),
         lanes: described.into_iter().filter_map(lane).collect(),
         groups: readers.iter().map(|(_, summary)| *summary).collect(),
         queues: queues::visible(&overview, &context)

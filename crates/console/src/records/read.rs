@@ -41,7 +41,7 @@ type Ranges = BTreeMap<NamedPartition, OffsetRange>;
 type Unreadable = Vec<(PartitionId, String)>;
 
 /// The records that a viewer asks for.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct RecordRequest {
     /// The partition to read. `None`: all.
     pub partition: Option<PartitionId>,

@@ -1,8 +1,12 @@
-//! The columns of a list of records. The viewer's choice is in the address, as in `columns=offset,value`.
+//! The columns of a list of records. The viewer's choice is in the address, as in
+//! `columns=offset,value&fields=id,customer.name`.
 
 use maud::{Html, html};
 
 use crate::params::Params;
+
+/// The most fields of the value that are columns.
+const FIELDS_MAX: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Column {
@@ -20,11 +24,12 @@ impl Column {
         [Self::Timestamp, Self::Partition, Self::Offset, Self::Size, Self::Key, Self::Headers, Self::Value];
     const DEFAULT: [Self; 5] = [Self::Timestamp, Self::Partition, Self::Offset, Self::Key, Self::Value];
 
-    /// Returns the columns that the address names, or the default ones if it names none.
+    /// Returns the columns that the address names, or else the default ones, in which fields replace the value.
     pub fn chosen(params: &Params) -> Vec<Self> {
         let is_named = |column: &Self| params.get("columns").split(',').any(|name| name == column.name());
         let named: Vec<Self> = Self::ALL.into_iter().filter(is_named).collect();
-        if named.is_empty() { Self::DEFAULT.to_vec() } else { named }
+        let is_shown = |column: &Self| *column != Self::Value || chosen_fields(params).is_empty();
+        if named.is_empty() { Self::DEFAULT.into_iter().filter(is_shown).collect() } else { named }
     }
 
     /// Returns the name in addresses, which is also the CSS class.
@@ -47,6 +52,11 @@ impl Column {
             Self::Value => ("value", "Value"),
         }
     }
+}
+
+/// Returns the fields of the JSON value that are columns too.
+pub fn chosen_fields(params: &Params) -> Vec<&str> {
+    params.get("fields").split(',').map(str::trim).filter(|field| !field.is_empty()).take(FIELDS_MAX).collect()
 }
 
 /// A link for each column, which shows or hides it on the page at `path`.

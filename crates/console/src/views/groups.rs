@@ -10,6 +10,7 @@ use highwater_types::units::{format_duration, format_thousands};
 use highwater_types::words::count;
 use maud::{Html, html};
 
+use super::charts::lag_chart;
 use super::parts::{
     command, crumbs, finding_list, group_link, group_state, group_table, id_list, or_dash, stat, trend,
 };
@@ -23,6 +24,7 @@ pub struct GroupView<'a> {
     /// The assignments have only the topics that the viewer may see. `Err`: the reason why there is no description.
     pub description: Result<GroupDescription, String>,
     pub findings: Vec<(Finding, Option<Duration>)>,
+    pub lag: Vec<Option<u64>>,
     pub partitions: Vec<GroupPartitionRow<'a>>,
     /// The viewer may change the group's offsets in these topics.
     pub topics_to_reset: Vec<&'a str>,
@@ -106,6 +108,7 @@ impl GroupView<'_> {
                 @if self.is_reset { p.notice role="status" { "Offsets reset." } }
                 (finding_list(&self.findings))
             }
+            section { h2 { "Lag" } (lag_chart(&self.lag)) }
             section {
                 h2 { "Members" }
                 @match &self.description {
@@ -353,6 +356,7 @@ mod tests {
             group: &overview.groups[0],
             description: Err("timed out".to_owned()),
             findings: Vec::new(),
+            lag: Vec::new(),
             partitions: vec![row],
             topics_to_reset: Vec::new(),
             may_delete: false,

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod brokers;
+pub mod charts;
 pub mod clients;
 pub mod columns;
 pub mod events;

@@ -10,7 +10,8 @@ use highwater_types::words::count;
 use maud::{Html, html};
 
 use super::brokers::broker_table;
-use super::parts::{command, finding_list, group_table, id_list, or_dash, stat, traffic_plot};
+use super::charts::traffic_chart;
+use super::parts::{command, finding_list, group_table, id_list, or_dash, stat};
 use super::topics::topic_link;
 use crate::overview::{BrokerSummary, ByteRates, GroupSummary, PartitionCounts, TopicSummary};
 
@@ -54,7 +55,7 @@ impl OverviewView<'_> {
             @if self.cluster.is_some() || !self.findings.is_empty() { (self.finding_section()) }
             @if let Some(cluster) = &self.cluster {
                 @if self.topic_count == 0 { section { h2 { "Get started" } (first_steps()) } }
-                section { h2 { "Throughput" } (traffic_plot(cluster.traffic)) }
+                section { h2 { "Throughput" } (traffic_chart(cluster.traffic.iter().copied().map(Some))) }
                 section {
                     h2 { "Brokers" }
                     (broker_table(cluster.brokers))

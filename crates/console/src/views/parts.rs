@@ -1,20 +1,14 @@
-//! HTML that several pages share: findings, tables of groups, and the chart of the traffic.
+//! HTML that several pages share: findings, and tables of groups.
 
 use std::time::Duration;
 
 use highwater_diagnostics::{Finding, GroupState, Severity, Subject};
-use highwater_types::units::{format_bytes, format_duration, format_rate, format_thousands};
+use highwater_types::units::{format_bytes, format_duration, format_thousands};
 use maud::{Html, ToHtml, html};
 
-use crate::overview::{BrokerReportSummary, ByteRates, GroupSummary, Trend};
+use crate::overview::{BrokerReportSummary, GroupSummary, Trend};
 use crate::paging::ROWS;
 use crate::params::link;
-
-/// The size of the chart of the traffic, in the units of its coordinates.
-const PLOT_HEIGHT: f64 = 100.0;
-const PLOT_WIDTH: f64 = 900.0;
-/// The lowest top of the chart's scale, in bytes per second.
-const PLOT_TOP_MIN: f64 = 1024.0;
 
 /// Writes a text in which names are between backticks.
 pub fn rich_text(text: &str) -> Html {
@@ -248,41 +242,6 @@ pub fn letter(index: usize) -> char {
     u8::try_from(index).ok().filter(|index| *index < 26).map_or('+', |index| char::from(b'A' + index))
 }
 
-/// A chart of the traffic in the last 15 minutes.
-pub fn traffic_plot(points: &[ByteRates]) -> Html {
-    let highest = points.iter().flat_map(|point| [point.bytes_in, point.bytes_out]).fold(PLOT_TOP_MIN, f64::max);
-    // With a power of two at the top, the labels of the scale are round numbers of KiB or MiB.
-    let top = highest.log2().ceil().exp2();
-    let path = |value: fn(&ByteRates) -> f64| -> String {
-        let step = PLOT_WIDTH / points.len().saturating_sub(1).max(1) as f64;
-        let place = |(index, point): (usize, &ByteRates)| {
-            let x = index as f64 * step;
-            let y = PLOT_HEIGHT * (1.0 - value(point) / top);
-            format!("{}{x:.1} {y:.1}", if index == 0 { 'M' } else { 'L' })
-        };
-        points.iter().enumerate().map(place).collect()
-    };
-    let written = path(|sample| sample.bytes_in);
-    html! {
-        figure.traffic {
-            figcaption.small.quiet { span { i.key.in {} "In (produced)" } span { i.key.out {} "Out (consumed)" } }
-            div.plot {
-                div.axis { @for share in [1.0, 0.5, 0.0] { span { (format_rate(top * share)) } } }
-                svg viewBox={ "0 0 " (PLOT_WIDTH) " " (PLOT_HEIGHT) } preserveAspectRatio="none" role="img"
-                    aria-label="Throughput, last 15 minutes" {
-                    path.area d={ (written) "L" (PLOT_WIDTH) " " (PLOT_HEIGHT) "L0 " (PLOT_HEIGHT) "Z" } {}
-                    @for y in [0.0, PLOT_HEIGHT / 2.0, PLOT_HEIGHT] {
-                        line.grid x1="0" x2=(PLOT_WIDTH) y1=(y) y2=(y) {}
-                    }
-                    path.in d=(written) {}
-                    path.out d=(path(|sample| sample.bytes_out)) {}
-                }
-                div.ends { @for time in ["15 min ago", "10 min", "5 min", "now"] { span { (time) } } }
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -301,20 +260,6 @@ mod tests {
         let table = group_table([&hostile].into_iter(), true).into_string();
         assert!(!table.contains("<script") && table.contains("&lt;script&gt;&quot;"), "{table}");
         assert!(table.contains("href=\"/group?id=%3Cscript%3E%22%27%26%2F..\""), "{table}");
-    }
-
-    #[test]
-    fn the_picture_of_no_traffic_is_a_flat_line() {
-        let plot = traffic_plot(&[ByteRates::default(); 3]).into_string();
-        assert!(plot.contains("M0.0 100.0L450.0 100.0L900.0 100.0") && !plot.contains("NaN"), "{plot}");
-        assert!(!traffic_plot(&[]).into_string().contains("NaN"));
-    }
-
-    #[test]
-    fn the_scale_of_the_chart_has_round_numbers_above_the_highest_rate() {
-        let plot = traffic_plot(&[ByteRates { bytes_in: 3_145_728.0, bytes_out: 0.0 }]).into_string();
-        assert!(plot.contains("<span>4.0 MiB/s</span><span>2.0 MiB/s</span><span>0 B/s</span>"), "{plot}");
-        assert!(plot.contains("M0.0 25.0"), "{plot}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The views of a record: a line in a list, and a page with all its fields.
 
-use highwater_record_tools::DecodedRecord;
+use highwater_record_tools::{DecodedRecord, field_text};
 use highwater_types::units::format_bytes;
 use highwater_types::{TimestampMs, utc};
 use maud::{Html, html};
@@ -15,6 +15,8 @@ use crate::records::layout::{BytesKind, ShownBytes};
 pub const LIST_TEXT_MAX: usize = 16 << 10;
 /// The most bytes of a value that the page of a record shows.
 pub const RECORD_TEXT_MAX: usize = 1 << 20;
+/// The most letters of a field that its column shows.
+const FIELD_LETTERS_MAX: usize = 200;
 
 /// A record, laid out.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub struct RecordView {
     pub failure: Option<String>,
     /// The fields in which a search has found its words.
     pub matched: Vec<String>,
+    /// The fields of the value that are columns. `None`: the value lacks the field, or is not JSON.
+    pub fields: Vec<Option<String>>,
 }
 
 impl RecordView {
@@ -48,7 +52,15 @@ impl RecordView {
             headers: record.headers.iter().map(header).collect(),
             failure: decoded.failure(),
             matched: decoded.matched.clone(),
+            fields: Vec::new(),
         }
+    }
+
+    /// Returns the view for a list that has these fields of the value as columns.
+    pub fn for_list(decoded: &DecodedRecord<'_>, fields: &[&str]) -> Self {
+        let json = str::from_utf8(decoded.value_text()).ok();
+        let text = |field: &&str| Some(field_text(json?, field).ok()??.chars().take(FIELD_LETTERS_MAX).collect());
+        Self { fields: fields.iter().map(text).collect(), ..Self::new(decoded, LIST_TEXT_MAX) }
     }
 
     /// A line of a list, which opens when it is clicked.
@@ -59,6 +71,9 @@ impl RecordView {
             details.record id={ "record-" (self.partition) "-" (self.offset) } {
                 summary {
                     @for column in Column::chosen(params) { span.(column.name()) { (self.cell(column, now, &page)) } }
+                    @for field in &self.fields {
+                        span.field { @if let Some(text) = field { span.mono { (text) } } @else { span.null { "–" } } }
+                    }
                     @if !self.matched.is_empty() {
                         span.matched.small { "Matches " @for field in &self.matched { mark.mono { (field) } " " } }
                     }

@@ -5,7 +5,7 @@ use highwater_types::units::format_thousands;
 use highwater_types::words::count;
 use maud::{Html, html};
 
-use super::columns::{Column, column_toggles};
+use super::columns::{Column, chosen_fields, column_toggles};
 use super::parts::{command, crumbs, rich_text};
 use super::record::RecordView;
 use crate::params::Params;
@@ -58,6 +58,7 @@ impl RecordsView<'_> {
                     @if !self.records.is_empty() {
                         div.heading {
                             @for column in Column::chosen(self.params) { span.(column.name()) { (column.title()) } }
+                            @for field in chosen_fields(self.params) { span.field { (field) } }
                         }
                     }
                     @for record in self.records { (record.row(self.now, self.params)) }
@@ -93,6 +94,11 @@ impl RecordsView<'_> {
                 label.grow {
                     "Search"
                     input type="search" name="search" value=(field("search")) placeholder="text, or total>100"
+                        autocomplete="off";
+                }
+                label {
+                    "Fields"
+                    input name="fields" value=(field("fields")) placeholder="id, user.name" size="10"
                         autocomplete="off";
                 }
                 (self.format_choice("Key format", "key-format"))
@@ -178,18 +184,19 @@ mod tests {
 
     use super::*;
     use crate::examples::record;
-    use crate::views::record::{LIST_TEXT_MAX, RECORD_TEXT_MAX};
+    use crate::views::record::RECORD_TEXT_MAX;
 
     const HOSTILE: &[u8] = b"</pre><script>alert(1)</script><img src=x onerror='alert(2)'>\"";
     const NOW: TimestampMs = TimestampMs::new(1_769_868_239_000);
 
     fn list(records: Vec<ConsumerRecord>, query: &str) -> String {
         let read = RecordsRead { records, ..RecordsRead::default() };
-        let laid_out: Vec<_> =
-            read.records.iter().map(|record| RecordView::new(&DecodedRecord::plain(record), LIST_TEXT_MAX)).collect();
+        let params = Params::parse(query.as_bytes());
+        let lay_out = |record| RecordView::for_list(&DecodedRecord::plain(record), &chosen_fields(&params));
+        let laid_out: Vec<_> = read.records.iter().map(lay_out).collect();
         let view = RecordsView {
             topic: "orders",
-            params: &Params::parse(query.as_bytes()),
+            params: &params,
             read: &read,
             records: &laid_out,
             notes: Vec::new(),
@@ -218,7 +225,10 @@ mod tests {
         };
         let decoded = RecordView::new(&decoded, RECORD_TEXT_MAX);
         let pages = [
-            list(vec![hostile.clone(), record(None, Some(json.as_bytes()))], "search=%3Cscript%3E%22%3E%3Cscript%3E"),
+            list(
+                vec![hostile.clone(), record(None, Some(json.as_bytes()))],
+                "search=%3Cscript%3E%22%3E%3Cscript%3E&fields=a,%3Cimg%3E",
+            ),
             decoded.render(7, NOW, &Params::default(), true).into_string(),
             decoded.row(NOW, &Params::parse(b"columns=key,headers,value")).into_string(),
         ];
@@ -226,6 +236,16 @@ mod tests {
             assert!(!page.contains("<script") && !page.contains("<img"), "{page}");
             assert!(page.contains("&lt;script&gt;alert(1)"), "{page}");
         }
+    }
+
+    #[test]
+    fn fields_of_the_value_replace_its_column() {
+        let order = br#"{"id": 89014103211118510720, "customer": {"name": "M\u00fcller"}}"#;
+        let page = list(vec![record(None, Some(order)), record(None, Some(b"text"))], "fields=id,+customer.name");
+        for text in [">89014103211118510720<", ">Müller<", r#"<span class="field">customer.name</span>"#] {
+            assert!(page.contains(text), "{text}: {page}");
+        }
+        assert_eq!((page.matches(">–<").count(), page.matches(r#"class="value""#).count()), (2, 0), "{page}");
     }
 
     #[test]

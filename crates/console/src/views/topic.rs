@@ -10,11 +10,12 @@ use highwater_types::{BrokerId, TierStatus};
 use highwater_views::ConfigEntry;
 use maud::{Html, html};
 
+use super::charts::traffic_chart;
 use super::forms::{TopicActions, change_topic};
 use super::mirrors::topic_note;
 use super::parts::{self, crumbs, finding_list, group_table, id_list, letter, or_dash, stat};
 use super::queues::queue_section;
-use crate::overview::{GroupSummary, TopicSummary};
+use crate::overview::{ByteRates, GroupSummary, TopicSummary};
 use crate::paging::Paging;
 use crate::params::Params;
 
@@ -28,6 +29,7 @@ pub struct TopicView<'a> {
     /// `None`: the topic is not mirrored, or is promoted.
     pub mirror: Option<&'a TopicMirror>,
     pub findings: Vec<(Finding, Option<Duration>)>,
+    pub traffic: Vec<Option<ByteRates>>,
     /// The partitions on this page of the list.
     pub lanes: Vec<Lane>,
     /// The groups that read the topic. Their marks have the letters A, B, C and so on.
@@ -119,6 +121,7 @@ impl TopicView<'_> {
                 }
                 (finding_list(&self.findings))
             }
+            section { h2 { "Throughput" } (traffic_chart(self.traffic.iter().copied())) }
             section {
                 h2 { "Partitions" }
                 (self.lane_table())
@@ -328,6 +331,7 @@ mod tests {
             topic: &overview.topics[0],
             mirror: None,
             findings: Vec::new(),
+            traffic: Vec::new(),
             lanes,
             groups: overview.groups.iter().collect(),
             queues: Vec::new(),
