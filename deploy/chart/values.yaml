@@ -91,6 +91,9 @@ podUser:
 
 clusterDomain: cluster.local
 
+# Listen on IPv6 as well as on IPv4. A cluster whose pods have only IPv6 addresses needs this.
+ipv6: false
+
 # Keeps other pods away from the ports for nodes, if the network enforces NetworkPolicies.
 networkPolicy: true
 

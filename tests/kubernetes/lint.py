@@ -41,7 +41,7 @@ EVERYTHING = {
 VARIANTS = [
     {},
     EVERYTHING,
-    {**EVERYTHING, "tls": {"source": "certManager"}},
+    {**EVERYTHING, "tls": {"source": "certManager"}, "ipv6": True},
     {"tls": {"source": "existing"}, "secrets": {"brokerTls": "mine"}, "controllers": {"replicas": 5}},
     {
         **EVERYTHING,

@@ -10,6 +10,7 @@
 {{- $role := last . }}
 {{- $hasTls := ne $root.Values.tls.source "none" }}
 {{- $host := include "highwater.host" (list $root $role "$(NODE_ID)") }}
+{{- $any := ternary "[::]" "0.0.0.0" $root.Values.ipv6 }}
 {{- $controllers := list }}
 {{- $voters := list }}
 {{- range $id := untilStep 1 (int (add1 $root.Values.controllers.replicas)) 1 }}
@@ -18,7 +19,7 @@
   {{- $voters = append $voters (print $id "@" $address) }}
 {{- end -}}
 node.roles: {{ $role }}
-node.metrics_listen: 0.0.0.0:9644
+node.metrics_listen: "{{ $any }}:9644"
 log.format: json
 {{ $role }}.id: $(NODE_ID)
 {{- if $hasTls }}
@@ -31,14 +32,14 @@ security.cluster_ca: /tls/ca.crt
 security.insecure: true
 {{- end }}
 {{- if eq $role "controller" }}
-controller.listen: 0.0.0.0:9093
+controller.listen: "{{ $any }}:9093"
 controller.advertised: {{ $host }}:9093
 controller.voters: {{ join "," $voters }}
 controller.data_dir: /data/controller
 {{- else }}
-broker.listen: 0.0.0.0:9092
+broker.listen: "{{ $any }}:9092"
 broker.advertised: {{ $host }}:9092
-broker.internal_listen: 0.0.0.0:9091
+broker.internal_listen: "{{ $any }}:9091"
 broker.controllers: {{ join "," $controllers }}
 broker.data_dirs: /data/broker
 # For `kubectl port-forward`.
@@ -61,7 +62,7 @@ mirror.sources_dir: /mirror-sources
 {{- end }}
 {{- with $root.Values.external }}
 {{- if .enabled }}
-kafka.listeners: EXTERNAL://0.0.0.0:9094
+kafka.listeners: EXTERNAL://{{ $any }}:9094
 kafka.advertised_listeners: {{ print "EXTERNAL://" .host ":" .port | replace "{id}" "$(NODE_ID)" }}
 {{- end }}
 {{- end }}
