@@ -11,6 +11,7 @@ from clients import (
     WIDE_PARTITIONS,
     ask,
     batch_of,
+    command,
     commit,
     connect,
     create_topic,
