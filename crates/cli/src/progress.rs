@@ -45,8 +45,8 @@ impl Progress {
     }
 }
 
-/// One line that says what a command does or waits for. It appears only at a terminal, and only if the command takes
-/// more than a moment. It disappears when this is dropped.
+/// A status line that says what a command does or waits for. The line appears only at a terminal, and only if the
+/// command takes more than a moment. It disappears when this is dropped.
 pub struct Status {
     line: ProgressBar,
     began: Instant,

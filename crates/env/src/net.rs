@@ -361,7 +361,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_drops_packets_or_refuses_does_not_hide_the_next_one() {
+    async fn an_address_that_drops_or_rejects_packets_does_not_hide_the_next_one() {
         let connect = async |address: SocketAddr| match address.port() {
             1 => std::future::pending().await,
             2 => Err(io::ErrorKind::ConnectionRefused.into()),

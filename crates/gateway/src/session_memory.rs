@@ -15,7 +15,7 @@ use crate::publisher::Publishers;
 
 /// The tasks of a stream, and the small requests and responses that need no room in another budget.
 const STREAM_BYTES: usize = 64 << 10;
-/// One partition of a stream, at the stream and in its fetches.
+/// The memory for one partition of a stream, at the stream and in its fetches.
 const STREAM_PARTITION_BYTES: usize = 2 << 10;
 /// The tasks of a transactional producer, and its streams to leaders.
 const PRODUCER_BYTES: usize = 32 << 10;

@@ -43,7 +43,7 @@ pub struct KeyUrl {
     is_encrypted: bool,
 }
 
-/// What the web server of the keys needs from its clients.
+/// The CAs and the token for requests to the web server of the keys.
 #[derive(Debug, Clone, Default)]
 pub struct KeyAccess {
     /// `None`: the CAs that the operating system trusts.

@@ -24,7 +24,7 @@ impl<R: Read> Read for Intact<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.0.read(buffer)?;
         if buffer[..read].windows(3).any(|bytes| bytes == "\u{fffd}".as_bytes()) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "its UTF-16 is damaged or cut off further on"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "its UTF-16 is corrupt or cut off further on"));
         }
         Ok(read)
     }

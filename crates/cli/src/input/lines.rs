@@ -10,10 +10,10 @@ use super::{BUFFER_BYTES, ITEM_BYTES_MAX, Item, Items, Source};
 /// The most blank lines that are kept while it is unknown whether they are the end of the input.
 const PENDING_BLANKS_MAX: usize = 10_000;
 
-/// What a line means that has only white space.
+/// The meaning of a line that has only white space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BlankLines {
-    /// It is a record, unless only such lines follow.
+    /// A blank line is a record, unless only blank lines follow.
     Records,
     Skipped,
 }

@@ -214,7 +214,7 @@ impl FetchSession {
         let count = partitions.len();
         set.replace(partitions);
         set.begin_request(token);
-        // Without a set, the request could not count the records that it has found.
+        // A request that may not keep its partitions returns at its first record, because only the set counts bytes.
         let may_wait = self.data.records.may_wait(&mut set, count);
         request.min_bytes = request.min_bytes.min(if may_wait { usize::MAX } else { 1 });
         if request.max_wait.is_zero() {

@@ -32,7 +32,7 @@ pub(crate) struct FetchSession {
     opened: Option<(Instant, i16)>,
     /// The partitions that the source has in the session.
     sent: BTreeMap<Key, FetchPartition>,
-    /// Their offsets in the last response that named them.
+    /// The offsets of each partition in the last response that named it.
     reported: BTreeMap<Key, FetchedPartition>,
 }
 
